@@ -92,6 +92,7 @@ impl Household {
         let lost_at = Instant::now();
         let said = self.rebuild(&fs::read_to_string(self.shell.path("home/root.json")).unwrap())?;
         self.give_up_unknown_machines(&mut survivors, lost_at, &said)?;
+        self.give_up_snapshots_of_unknown_keys(&mut survivors, lost_at, &said);
         self.check_survivors(&survivors)?;
         self.reconnect_disks()?;
 
@@ -119,6 +120,21 @@ impl Household {
             self.has_unknown_commits = true;
         }
         Ok(())
+    }
+
+    /// The ledger backup may also lack the keys that a token has just given to a machine. The rebuild must name it.
+    fn give_up_snapshots_of_unknown_keys(&mut self, survivors: &mut [Vec<Listed>], lost_at: Instant, said: &str) {
+        let Some((_, rest)) = said.split_once("now have their old keys again: ") else { return };
+        let names = rest.split('.').next().unwrap_or_default();
+        for (machine, snapshots) in self.machines.iter_mut().zip(survivors) {
+            let Some((rekeyed_at, rekeyed_ms)) = machine.rekeyed_at else { continue };
+            if names.contains(machine.name) && lost_at.duration_since(rekeyed_at) < LEDGER_BACKUP_DELAY_MAX {
+                println!("The rebuild lacks the new keys of {}.", machine.name);
+                snapshots.retain(|snapshot| snapshot.taken_ms < rekeyed_ms);
+                machine.promises.retain(|id| snapshots.iter().any(|snapshot| snapshot.id == id));
+                self.has_unknown_commits = true;
+            }
+        }
     }
 
     /// Precedes a rebuild from the disk with the last round, and returns the snapshots that must survive it.
@@ -235,6 +251,7 @@ impl Household {
         if self.shell.list("client list", "clients")?.iter().any(|client| client["name"] == name) {
             self.shell.succeed(ADMIN, &format!("token create --recover {name} --output token"))?;
             self.shell.succeed(name, "key rotate --new-kit --token-file token --yes")?;
+            self.machines[index].rekeyed_at = Some((Instant::now(), self.shell.now_ms()));
         } else {
             self.shell.system(&format!("rm -rf {name}"));
             self.shell.succeed(ADMIN, "token create --output token")?;

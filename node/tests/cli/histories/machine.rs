@@ -93,6 +93,8 @@ pub struct Machine {
     /// The name of the client, and of its data directory.
     pub name: &'static str,
     pub enrolled_at: Instant,
+    /// The moment at which a token last gave it new keys, and the household's time then.
+    pub rekeyed_at: Option<(Instant, u64)>,
     pub files: Files,
     pub sources: Sources,
     pub exclusions: BTreeSet<Exclusion>,
@@ -121,6 +123,7 @@ impl Machine {
         Self {
             name,
             enrolled_at: Instant::now(),
+            rekeyed_at: None,
             files,
             sources: Sources::Home,
             exclusions: BTreeSet::new(),

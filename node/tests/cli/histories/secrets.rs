@@ -1,5 +1,7 @@
 //! The steps that replace or copy a kit or a key.
 
+use std::time::Instant;
+
 use super::{
     household::Household,
     rules::{Checked, Rule},
@@ -46,6 +48,7 @@ impl Household {
         self.shell.system("rm -f token");
         self.shell.run(ADMIN, &format!("token create --recover {name} --output token"));
         self.confirm(name, "key rotate --new-kit --token-file token")?;
+        self.machines[index].rekeyed_at = Some((Instant::now(), self.shell.now_ms()));
         self.save_kit(index)?;
         self.back_up(index)?;
         self.require_refusal(
