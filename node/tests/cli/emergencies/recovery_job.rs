@@ -78,6 +78,10 @@ fn damaged_directories_come_from_an_older_snapshot_until_they_are_repaired() {
         for number in 0..300 {
             put(&fleet.path(&format!("source/papers/{number}")), content);
         }
+        // Otherwise timing decides whether the newest snapshot shares these directories with the older one.
+        for directory in ["films", "thesis"] {
+            put(&fleet.path(&format!("source/{directory}/note")), content);
+        }
         fleet.back_up("a").well();
     };
     put(&fleet.path("source/papers/deleted/draft"), "older");
