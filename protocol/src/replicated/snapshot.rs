@@ -48,6 +48,8 @@ impl SnapshotRecord {
     const REPLACES: u32 = 66;
     /// The extension, empty, that the import of a pinned snapshot has in the preview of its acceptance.
     pub const PIN_REQUESTED: u32 = 68;
+    /// The extension, empty, that a held snapshot also has if the later ones lack only a source, a disk or excluded files.
+    pub const HELD_FOR_GAP: u32 = 70;
 
     /// The sequence number of the snapshot that an admin has declared this one to replace.
     pub fn replaces(&self) -> Option<u64> {
@@ -118,6 +120,11 @@ impl SnapshotRecord {
     /// Whether the orchestrator that listed it said that a hold keeps it.
     pub fn is_held(&self) -> bool {
         self.more.get(Self::HELD).is_some()
+    }
+
+    /// Whether it is held because files were lost or replaced after it. Before 0.8.0, every hold counts as such.
+    pub fn is_held_for_loss(&self) -> bool {
+        self.is_held() && self.more.get(Self::HELD_FOR_GAP).is_none()
     }
 
     /// Whether the orchestrator that listed it said that an admin has confirmed the loss of any data that it lacks.

@@ -5,7 +5,7 @@ use protocol::{ids::ClientId, replicated::SnapshotRecord};
 use crate::{
     Ledger, RecordSet,
     policy::SelectedPolicies,
-    retention::{ClientHolds, HoldReleases, RetentionByJob},
+    retention::{ClientHolds, HoldReleases, KeepReason, RetentionByJob},
 };
 
 /// The holds of one client, and their releases.
@@ -28,8 +28,11 @@ impl HoldFlags {
 
     /// Adds the marks that apply to a listed snapshot.
     pub fn add_flags(&self, mut snapshot: SnapshotRecord) -> SnapshotRecord {
-        if self.holds.held.contains_key(&snapshot.id) {
+        if let Some(reason) = self.holds.held.get(&snapshot.id) {
             snapshot.more.set(SnapshotRecord::HELD, &());
+            if matches!(reason, KeepReason::BeforeMissingSource | KeepReason::MostlyExcluded) {
+                snapshot.more.set(SnapshotRecord::HELD_FOR_GAP, &());
+            }
         }
         if snapshot.client == self.client
             && Some(snapshot.commit.lease) <= self.released.released_through(&snapshot.commit.series)

@@ -12,6 +12,7 @@ mod filter;
 mod forget;
 mod hold_flags;
 mod jobs;
+mod moment;
 mod replacement;
 mod select;
 mod shrinkage;
@@ -28,6 +29,7 @@ pub use self::{
     forget::{ForgetSelection, has_expired_snapshots, leaves_no_complete_snapshot},
     hold_flags::HoldFlags,
     jobs::{JobNames, has_named_job, is_of_job, is_same_job, newest_of_each_job},
+    moment::{Moment, has_earlier_good_state},
     replacement::{CommitTotals, last_before_replacement, rewrites_to_compare, series_up_to},
     select::{
         NoMatch, STRICT_PREFIX_DIGITS_MIN, find_by_prefix, find_forgotten, find_reviewed, latest_candidates,
