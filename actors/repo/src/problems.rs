@@ -41,7 +41,8 @@ impl FileProblems {
         self.listed.iter().take_while(fits).cloned().collect()
     }
 
-    pub(crate) fn merge(&mut self, other: Self) {
+    /// Adds the problems of another run.
+    pub fn merge(&mut self, other: Self) {
         self.count += other.count;
         let free_slots = limits::PROBLEMS_NAMED_MAX.saturating_sub(self.listed.len());
         self.listed.extend(other.listed.into_iter().take(free_slots));

@@ -43,7 +43,7 @@ impl PathRegion {
     }
 
     /// Whether the set begins or ends somewhere below this path.
-    pub(crate) fn has_border_below(&self, path: &Path) -> bool {
+    pub fn has_border_below(&self, path: &Path) -> bool {
         let mut later = self.borders.range::<Path, _>((Bound::Excluded(path), Bound::Unbounded));
         later.next().is_some_and(|(border, _)| border.starts_with(path))
     }
@@ -58,7 +58,8 @@ impl PathRegion {
         self.borders.iter().filter(|(_, is_inside)| **is_inside).map(|(path, _)| path.as_path())
     }
 
-    pub(crate) fn union(&self, other: &Self) -> Self {
+    /// The paths that either region has.
+    pub fn union(&self, other: &Self) -> Self {
         self.combine(other, |in_self, in_other| in_self || in_other)
     }
 

@@ -11,7 +11,7 @@ use std::{io, sync::Arc};
 
 use control::{
     orders::{check_restore_path, restore_directory_name},
-    snapshots::{NoMatch, SnapshotAddress, SnapshotCaution, SnapshotRef},
+    snapshots::{NoMatch, SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef},
 };
 use env::{
     Files,
@@ -32,7 +32,7 @@ use crate::{
     folder_grant::{DEFAULT_RESTORE_DIR, FolderGrant},
     runs::FinishedRun,
     self_test,
-    snapshots::{FolderPartSearch, SelectError, SelectedSnapshot, SelectionScope, select},
+    snapshots::{FolderReach, FolderSearch, SelectError, SelectedSnapshot, SelectionScope, select},
 };
 
 /// The mode of a restore directory that the agent creates: users can reach their subdirectories.
@@ -109,14 +109,18 @@ impl Client {
         }
         check_restore_path(&path).map_err(|why| OrderFailure(Cause::PATH_NOT_FOUND, why))?;
         let reference: SnapshotRef = source.snapshot.as_str().into();
-        let is_within_sources = matches!(reference, SnapshotRef::IdPrefix(_));
+        let reach = match reference {
+            SnapshotRef::Latest => FolderReach::Latest,
+            SnapshotRef::BeforeLatest(_) => FolderReach::ItsMoment,
+            SnapshotRef::IdPrefix(_) => FolderReach::Completed,
+        };
         self.record_presence(&self.env.host.name()).await;
         let records = self.snapshots().await.map_err(RepoError::from)?;
         let (snapshot, is_directory) = self.select_for_order(&records, reference, &path).await?;
         let folders = std::slice::from_ref(&path);
-        let search =
-            FolderPartSearch { records: &records, until: None, selected: &snapshot, folders, is_within_sources };
-        let parts = search.run(self).await;
+        let filter = &SnapshotFilter::default();
+        let parts = FolderSearch { records: &records, filter, selected: &snapshot, folders, reach }.run(self).await;
+        log_losses(&parts.cautions);
 
         let env = self.env.clone();
         let subdirectory = restore_dir.join(restore_directory_name(order));
@@ -159,14 +163,7 @@ impl Client {
         let address = SnapshotAddress { snapshot, path: Some(path.into()) };
         let SelectedSnapshot { snapshot, cautions, .. } =
             Box::pin(select(self, &SelectionScope::of(records), &address, &[])).await?;
-        // The answer to an order has no text, so only the machine's log can name the other snapshot.
-        for loss in cautions.iter().filter_map(SnapshotCaution::loss) {
-            tracing::warn!(
-                "the ordered restore reads snapshot {}, which may lack files that snapshot {} has",
-                snapshot.id.short(),
-                loss.earlier.id.short()
-            );
-        }
+        log_losses(&cautions);
 
         // Listing a directory yields its entries; listing anything else yields the path itself.
         let mut is_directory = true;
@@ -181,6 +178,17 @@ impl Client {
             }
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// The answer to an order has no text, so only the machine's log can name the snapshots that have more data.
+fn log_losses(cautions: &[SnapshotCaution]) {
+    for loss in cautions.iter().filter_map(SnapshotCaution::loss) {
+        tracing::warn!(
+            "the ordered restore reads snapshot {}, which may lack files that snapshot {} has",
+            loss.later.short(),
+            loss.earlier.id.short()
+        );
     }
 }
 

@@ -237,7 +237,9 @@ pub trait SnapshotReader: Send + Sync {
     ) -> Result<RestoreOutcome, RepoError> {
         let mut outcome = RestoreOutcome::default();
         let mut kept_warnings: Option<Vec<String>> = None;
-        for request in requests {
+        for mut request in requests {
+            // All owners must agree with a restored list of accounts.
+            request.options.numeric_owners |= outcome.has_restored_passwd;
             progress.retain_warnings(&[]);
             outcome.merge(self.restore(request, progress.clone(), cancel.clone()).await?);
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use control::snapshots::{JobNames, is_of_job, newest_of_each_job};
+use control::snapshots::{JobNames, is_of_job, is_same_job, newest_of_each_job};
 use protocol::{job::JobName, replicated::SnapshotRecord};
-use repo::{RepoError, RepoErrorKind, Snapshot};
+use repo::{PathRegion, RepoError, RepoErrorKind, Snapshot};
 
 use super::{ListedSnapshot, losses::within_timeout};
 use crate::SnapshotReader;
@@ -37,6 +37,29 @@ pub async fn read_job_names(reader: &mut dyn SnapshotReader, snapshots: &[Snapsh
         }
     }
     names.into_iter().collect()
+}
+
+/// The jobs that back up a part of `wanted` and have no snapshot among those `of_moment`, although they have some
+/// among `all`. Their files would otherwise be missing without a word.
+#[env::boxed]
+pub async fn jobs_without_snapshot(
+    reader: &mut dyn SnapshotReader,
+    all: &[SnapshotRecord],
+    of_moment: &[SnapshotRecord],
+    wanted: &PathRegion,
+) -> Vec<JobName> {
+    let mut absent = newest_of_each_job(all.iter().filter(|snapshot| snapshot.commit.complete));
+    absent.retain(|newest| of_moment.iter().all(|snapshot| !is_same_job(snapshot, newest)));
+
+    let mut jobs = Vec::new();
+    for newest in absent {
+        if let Ok(snapshot) = within_timeout(reader.show(newest)).await
+            && repo::sources(&snapshot).any(|source| wanted.overlaps(&source))
+        {
+            jobs.extend(job_of(&snapshot));
+        }
+    }
+    jobs
 }
 
 /// The jobs that have snapshots, for use when `job` has none. Returns `None` if `job` has any, even a forgotten or an

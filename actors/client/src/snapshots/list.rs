@@ -1,6 +1,6 @@
 //! The list of a client's snapshots, each with its manifest and state.
 
-use control::snapshots::{DataState, SnapshotFilter, in_time_order};
+use control::snapshots::{DataState, SnapshotFilter};
 use protocol::replicated::SnapshotRecord;
 use repo::{RepoError, Snapshot};
 
@@ -39,7 +39,7 @@ pub async fn list(
     uncommitted: &[SnapshotRecord],
     filter: &SnapshotFilter,
 ) -> Result<Vec<ListedSnapshot>, RepoError> {
-    let records = in_time_order(snapshots).into_iter().chain(uncommitted);
+    let records = filter.moment().snapshots(snapshots).into_iter().chain(uncommitted);
     let records: Vec<_> = records.filter(|record| filter.accepts_record(record)).cloned().collect();
     let contents = reader.show_all(&records).await?;
     let attests = reader.attests().await;

@@ -6,27 +6,31 @@
 
 mod catalog;
 mod cautions;
+mod emptied;
 mod find;
+mod folder;
 mod jobs;
 mod list;
 mod losses;
 mod overview;
-mod parts;
 mod path_search;
 mod predecessor;
 mod scope;
 mod select;
+mod state;
 #[cfg(test)]
 mod tests;
 
 pub use self::{
     catalog::{SnapshotCatalog, SnapshotListing},
+    emptied::newest_with_files,
     find::{SearchResults, UnsearchedPath, find, versions},
-    jobs::{job_of, jobs_instead_of, listed_job_names, read_job_names},
+    folder::{FolderReach, FolderSearch, FolderState},
+    jobs::{job_of, jobs_instead_of, jobs_without_snapshot, listed_job_names, read_job_names},
     list::{ListedSnapshot, list},
     overview::SnapshotOverview,
-    parts::{FolderPart, FolderPartSearch, FolderParts, current_snapshots},
     predecessor::predecessor,
     scope::SelectionScope,
     select::{SelectError, SelectedSnapshot, select},
+    state::{JobChoice, LeftOutReason, MachineState, StateLayer, StateSearch},
 };

@@ -3,6 +3,8 @@
 //! An id prefix is looked up directly. `latest~N` is resolved in three steps: list the complete snapshots, newest
 //! first; narrow them by the filter and the paths; skip N of those in the series of the newest.
 
+use std::collections::BTreeSet;
+
 use control::snapshots::{
     NoMatch, SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef, find_by_prefix, find_forgotten,
     in_time_order, is_same_job, latest_candidates,
@@ -62,8 +64,12 @@ pub async fn select(
     paths.retain(|path| path.as_path() != Path::new("/"));
     let is_by_id = matches!(address.snapshot, SnapshotRef::IdPrefix(_));
     let is_bare = paths.is_empty() && !is_by_id;
-    let filter =
-        if is_bare { scope.filter.for_bare_latest(&scope.own_snapshots(reader)) } else { scope.filter.clone() };
+    let mut own = scope.own_snapshots(reader);
+    // The whole machine has a state even at a moment at which `main` has no snapshot.
+    if address.path.is_some() || scope.filter.is_last_good {
+        own = scope.filter.moment().snapshots(own);
+    }
+    let filter = if is_bare { scope.filter.for_bare_latest(&own) } else { scope.filter.clone() };
 
     let mut cautions = Vec::new();
     let snapshot = resolve_reference(reader, scope, &filter, &address.snapshot, &paths, &mut cautions).await?;
@@ -145,7 +151,11 @@ fn candidates<'a>(
     cautions: &mut Vec<SnapshotCaution>,
 ) -> Result<Vec<&'a SnapshotRecord>, NoMatch> {
     let is_shared = reader.has_clone();
-    let is_accepted = |snapshot: &&SnapshotRecord| snapshot.commit.complete && filter.accepts_record(snapshot);
+    let of_moment: BTreeSet<_> =
+        filter.moment().snapshots(scope.snapshots).iter().map(|snapshot| snapshot.id).collect();
+    let is_accepted = |snapshot: &&SnapshotRecord| {
+        snapshot.commit.complete && of_moment.contains(&snapshot.id) && filter.accepts_record(snapshot)
+    };
     let newest = in_time_order(scope.snapshots).into_iter().rfind(is_accepted);
     let foreign = newest.filter(|newest| !reader.is_own_snapshot(newest)).map(|newest| newest.id);
     cautions.extend(foreign.map(if is_shared {

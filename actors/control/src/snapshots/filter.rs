@@ -8,7 +8,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::is_of_job;
+use super::{Moment, is_of_job};
 
 /// The conditions that a snapshot must meet. The default accepts every snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub struct SnapshotFilter {
     pub since: Option<UnixMillis>,
     /// The snapshot was taken at or before this time.
     pub until: Option<UnixMillis>,
+    /// The snapshot belongs to the last good state, or precedes it. Only [`Self::moment`] can tell.
+    pub is_last_good: bool,
     /// The snapshot belongs to this job.
     pub job: Option<JobName>,
     /// Alternatives, of which one must apply. Each is a tag, or a comma-separated list of tags that are all required.
@@ -29,6 +31,16 @@ impl SnapshotFilter {
     /// Whether there is no condition.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// The moment at which the machine is read.
+    pub fn moment(&self) -> Moment {
+        if self.is_last_good { Moment::LastGood } else { self.until.map_or(Moment::Now, Moment::At) }
+    }
+
+    /// Whether the filter asks for the snapshots of one job, tag or source, and not for the machine.
+    pub fn names_snapshots(&self) -> bool {
+        self.job.is_some() || self.needs_manifest()
     }
 
     /// Whether a condition can be checked only with the snapshot's manifest.
@@ -49,7 +61,7 @@ impl SnapshotFilter {
     pub fn for_bare_latest(&self, snapshots: &[&SnapshotRecord]) -> Self {
         let main = JobName::main();
         let has_main = snapshots.iter().any(|snapshot| snapshot.commit.complete && is_of_job(snapshot, &main));
-        let means_main = has_main && self.job.is_none() && !self.needs_manifest();
+        let means_main = has_main && !self.names_snapshots();
         if means_main { Self { job: Some(main), ..self.clone() } } else { self.clone() }
     }
 
@@ -61,6 +73,23 @@ impl SnapshotFilter {
         let matches_tags =
             self.tags.is_empty() || self.tags.iter().any(|list| has_tag(list) || list.split(',').all(has_tag));
         matches_tags && self.sources.iter().all(|source| has_source(source))
+    }
+}
+
+impl Moment {
+    /// The moment for which a snapshot stands. The newest of a series stands for now, and its last good one for the
+    /// last good state, so that the other jobs are not taken back to its time.
+    pub fn of_snapshot(listed: &[&SnapshotRecord], snapshot: &SnapshotRecord) -> Self {
+        let newest = Self::Now.newest_of_each_series(listed.iter().copied());
+        let last_good = Self::LastGood.newest_of_each_series(listed.iter().copied());
+        let is_among = |snapshots: &[&SnapshotRecord]| snapshots.iter().any(|other| other.id == snapshot.id);
+        if last_good != newest && is_among(&last_good) {
+            Self::LastGood
+        } else if is_among(&newest) {
+            Self::Now
+        } else {
+            Self::At(snapshot.taken_at())
+        }
     }
 }
 

@@ -90,21 +90,19 @@ pub struct SnapshotGaps {
 
 impl SnapshotGaps {
     /// Finds the gaps of a snapshot: the paths in its sources that it did not see, so that an older one must supply
-    /// them. Only `uncovered` is searched, the part that no newer snapshot covers. `follows_gaps` says whether that
-    /// part may begin at the gap of a newer snapshot.
+    /// them. Only `uncovered` is searched, the part that no newer snapshot covers. It begins at the gaps of newer
+    /// snapshots, and at the `named_folders`. One of those is a gap if it was deleted.
     #[env::boxed]
     pub async fn find(
         lookup: &mut PathLookup<'_>,
         uncovered: &PathRegion,
-        follows_gaps: bool,
+        named_folders: &[PathBuf],
         intended: &IntendedPaths,
     ) -> Result<Self, RepoError> {
         let snapshot = lookup.snapshot;
         let mut candidates = intended.0.clone();
-        if follows_gaps {
-            for root in uncovered.roots() {
-                keep_strongest_reason(&mut candidates, root.into(), GapCandidate::WantedElsewhere);
-            }
+        for root in uncovered.roots().filter(|root| named_folders.iter().all(|folder| folder != root)) {
+            keep_strongest_reason(&mut candidates, root.into(), GapCandidate::WantedElsewhere);
         }
         for problem in omitting_problems(snapshot) {
             keep_strongest_reason(&mut candidates, problem.path.as_str().into(), GapCandidate::ReportedProblem);
@@ -116,6 +114,11 @@ impl SnapshotGaps {
         candidates.retain(|path, _| in_sources.contains(path) && uncovered.overlaps(path));
 
         let mut gaps = Self::default();
+        for folder in named_folders.iter().filter(|folder| uncovered.contains(folder)) {
+            if matches!(lookup.find(folder).await?, PathState::Absent { .. } | PathState::BelowFile) {
+                gaps.absent_paths.push(folder.clone());
+            }
+        }
         for (path, reason) in candidates {
             match lookup.find(&path).await? {
                 PathState::Entry(entry) if is_hollow_directory(lookup, &entry, reason).await => {

@@ -45,6 +45,8 @@ pub struct SnapshotLayer {
 pub struct LastState<'a> {
     snapshots: &'a [Snapshot],
     intended_paths: IntendedPaths,
+    /// The folders that the user has asked for, unless the whole machine is meant.
+    named_folders: Vec<PathBuf>,
     /// The position of the next snapshot to consider.
     next_position: usize,
     /// For each series, its snapshot that was considered last.
@@ -72,6 +74,7 @@ impl<'a> LastState<'a> {
         Self {
             snapshots,
             intended_paths: IntendedPaths::of(snapshots),
+            named_folders: Vec::new(),
             next_position: 0,
             successors: BTreeMap::new(),
             scopes: BTreeMap::new(),
@@ -85,8 +88,12 @@ impl<'a> LastState<'a> {
         }
     }
 
-    /// Limits the search to these paths.
-    pub fn within(self, wanted: &PathRegion) -> Self {
+    /// Limits the search to these folders. One that was deleted has the state in which it was last seen.
+    pub fn of_folders(self, folders: &[PathBuf]) -> Self {
+        Self { named_folders: folders.to_vec(), ..self.within(&PathRegion::of(folders.to_vec())) }
+    }
+
+    fn within(self, wanted: &PathRegion) -> Self {
         Self { covered: PathRegion::of([PathBuf::from("/")]).minus(wanted), ..self }
     }
 
@@ -128,9 +135,7 @@ impl<'a> LastState<'a> {
         let snapshot = &self.snapshots[snapshot_position];
         let mut lookup = PathLookup::new(view, snapshot);
         let uncovered = self.uncovered_in(snapshot);
-        // The limits that `within` sets for the first snapshot are not the gaps of a newer one.
-        let follows_gaps = snapshot_position > 0 || self.treats_damage_as_gap;
-        let gaps = SnapshotGaps::find(&mut lookup, &uncovered, follows_gaps, &self.intended_paths).await?;
+        let gaps = SnapshotGaps::find(&mut lookup, &uncovered, &self.named_folders, &self.intended_paths).await?;
         let mut covered = gaps.subtract_from(sources(snapshot)).intersection(&uncovered);
         if self.treats_damage_as_gap {
             covered = covered.minus(&view.unreadable_paths(snapshot, &covered).await?);
@@ -186,6 +191,14 @@ impl<'a> LastState<'a> {
         self.hollow_directories.extend(new_hollow);
         self.layers.push(SnapshotLayer { snapshot_position, region });
         Ok(())
+    }
+
+    /// Whether older snapshots of a series than those considered so far may supply a path. A caller that has passed
+    /// only the newest of each series needs no others unless this holds.
+    pub fn lacks_part_of(&self, series: &SeriesId) -> bool {
+        self.scopes.get(series).is_none_or(|scope| {
+            !scope.missing_source_digests.is_empty() || !scope.region.minus(&self.covered).is_empty()
+        })
     }
 
     /// The snapshots whose damaged directories may hide files that another job has excluded, by their positions.

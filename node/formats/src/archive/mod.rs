@@ -6,6 +6,7 @@
 //! Invariant: output that ends in an error is never a valid archive.
 
 mod omissions;
+mod parts;
 mod tar;
 #[cfg(test)]
 mod tests;
@@ -24,11 +25,12 @@ use protocol::{
     time::FileTime,
 };
 use repo::{
-    ChunkCache, FileProblems, PrefetchingWalk, RepoError, Snapshot, SnapshotFileReader, SnapshotView, SnapshotWalk,
-    WalkEvent,
+    ChunkCache, FileProblems, PathRegion, PrefetchingWalk, RepoError, Snapshot, SnapshotFileReader, SnapshotView,
+    SnapshotWalk, WalkEvent,
 };
 
-use self::{tar::TarEncoder, zip::ZipEncoder};
+pub use self::parts::ExportPart;
+use self::{parts::ArchiveParts, tar::TarEncoder, zip::ZipEncoder};
 
 /// An archive is returned in slices of about this length. Compressing one takes a few milliseconds.
 const SLICE_BYTES: usize = 256 << 10;
@@ -84,6 +86,8 @@ enum AddOutcome {
 
 /// Encodes one archive format into a buffer.
 trait ArchiveEncoder: Send {
+    /// Prepares for the entries of another snapshot.
+    fn switch_snapshot(&mut self, _: &Snapshot) {}
     /// Starts an entry with this relative name.
     fn start_entry(&mut self, name: &Path, entry: &Entry) -> io::Result<AddOutcome>;
     /// Appends content to the current file.
@@ -121,6 +125,8 @@ struct ArchiveWriter {
     walk: PrefetchingWalk,
     /// Further entries that were asked for. Each is written once the walk of the previous one has ended.
     queued_entries: VecDeque<(PathBuf, Entry)>,
+    /// The other snapshots, whose entries follow.
+    parts: ArchiveParts,
     /// Content that was read and not yet encoded.
     unencoded: Bytes,
     /// Whether the archive ends with a list of the files that it lacks.
@@ -194,6 +200,7 @@ impl SnapshotExport {
             top_entry: path.parent().map(|_| (path.into(), entry)),
             walk,
             queued_entries: VecDeque::new(),
+            parts: ArchiveParts::default(),
             unencoded: Bytes::new(),
             lists_omissions: false,
             backup_finished: FileTime { secs: (snapshot.manifest.finished.0 / 1000).cast_signed(), nanos: 0 },
@@ -212,6 +219,23 @@ impl SnapshotExport {
         archive.top_entry = None;
         archive.walk = PrefetchingWalk::new(self.view.clone(), self.cache.clone(), nothing);
         archive.queued_entries = entries.into();
+        self
+    }
+
+    /// Limits this snapshot to `region`, and takes the rest of the archive from `parts`.
+    pub fn with_parts(mut self, region: Option<Arc<PathRegion>>, parts: Vec<ExportPart>) -> Self {
+        let Some(archive) = &mut self.archive else { return self };
+        for part in &parts {
+            let manifest = &part.snapshot.manifest;
+            let roots: Vec<&Path> = part.region.roots().collect();
+            self.summary.never_saved.merge(omissions::backup_errors(
+                &manifest.problems,
+                manifest.stats.problems,
+                &roots,
+            ));
+        }
+        archive.walk.limit_to(region.clone());
+        archive.parts = ArchiveParts::new(region, parts);
         self
     }
 
@@ -293,14 +317,26 @@ impl SnapshotExport {
                 }
                 Some(WalkEvent::Damaged(path, error)) => return Err(unreadable_error(&path, error)),
                 None => {
-                    let Some((path, entry)) = archive.queued_entries.pop_front() else {
+                    if let Some((path, entry)) = archive.queued_entries.pop_front() {
+                        archive.walk = walk_below(&self.view, &self.cache, &path, &entry);
+                        archive.walk.limit_to(archive.parts.first_region());
+                        (path, entry)
+                    } else if let Some(part) = archive.parts.next_part() {
+                        archive.encoder.switch_snapshot(&part.snapshot);
+                        self.view = part.view;
+                        let entry = self.view.require_entry(&part.snapshot, &part.start).await?;
+                        archive.walk = walk_below(&self.view, &self.cache, &part.start, &entry);
+                        archive.walk.limit_to(Some(part.region));
+                        return Ok(true);
+                    } else {
                         return archive.finish(&self.summary).map(|()| false).map_err(encoding_failed);
-                    };
-                    archive.walk = walk_below(&self.view, &self.cache, &path, &entry);
-                    (path, entry)
+                    }
                 }
             },
         };
+        if archive.parts.is_repeated(&path) {
+            return Ok(true);
+        }
         let added = match entry.check_critical() {
             Ok(()) => archive.encoder.start_entry(&relative_name(&path, &archive.base, archive.system), &entry),
             Err(_) => Ok(AddOutcome::Unsupported),

@@ -31,7 +31,7 @@ pub(super) fn missing_files_text(summary: &ExportSummary) -> String {
     for (problems, heading) in [
         (&summary.never_saved, "could not be read or changed during the backup, and may be missing or inconsistent"),
         (&summary.skipped, "could not be put into this archive; a tar archive also holds devices and named pipes"),
-        (&summary.in_other_jobs, "must come from another job; to get the whole folder, use Restore instead"),
+        (&summary.in_other_jobs, "must come from the snapshot of another job"),
         (&summary.withheld, "could be read only in part"),
     ] {
         if problems.count > 0 {

@@ -16,7 +16,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use actors_client::snapshots::{self, SnapshotCatalog, SnapshotListing};
+use actors_client::snapshots::{self, SelectedSnapshot, SnapshotCatalog, SnapshotListing};
 use control::snapshots::{SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef};
 use env::Env;
 use protocol::{
@@ -73,14 +73,25 @@ impl ReaderSession {
     ///
     /// `paths` are the absolute paths that the command reads, if the address does not name them.
     pub async fn resolve(&self, address: &SnapshotAddress, paths: &[PathBuf]) -> Result<SnapshotRecord, CliError> {
+        let selection = self.select(address, paths).await?;
+        Ok(self.cautions.accept(selection, &address.snapshot))
+    }
+
+    /// Like [`Self::resolve`], but leaves the snapshot's cautions to the caller.
+    pub(crate) async fn select(
+        &self,
+        address: &SnapshotAddress,
+        paths: &[PathBuf],
+    ) -> Result<SelectedSnapshot, CliError> {
         // Unreachable orchestrators must fail the command here, because the detection of clones would wait in vain.
-        self.catalog.records().await?;
+        let records = self.catalog.records().await?;
         if !matches!(address.snapshot, SnapshotRef::IdPrefix(_)) {
             self.clones().await?;
+            self.cautions.set_moment(&records, self.catalog.filter().moment());
         }
 
         match self.catalog.select(address, paths).await {
-            Ok(selection) => Ok(self.cautions.accept(selection, &address.snapshot)),
+            Ok(selection) => Ok(selection),
             Err(error) => {
                 let mut reader = self.catalog.lock_reader().await?;
                 Err(selection::explain(error, &mut **reader, self.catalog.filter()).await)

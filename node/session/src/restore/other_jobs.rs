@@ -1,8 +1,10 @@
-//! Words the parts of a restored folder that other jobs hold, for commands and pages.
+//! Resolves an address to the state of its folders, and words the parts of other snapshots for commands and pages.
 
-use actors_client::snapshots::{FolderPart, FolderPartSearch, FolderParts, SnapshotCatalog};
+use std::time::Duration;
+
+use actors_client::snapshots::{FolderReach, FolderSearch, FolderState, StateLayer};
 use clap::ValueEnum as _;
-use control::snapshots::{SnapshotAddress, SnapshotRef};
+use control::snapshots::{SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef, is_same_job};
 use node_host::{
     human,
     text::{escape_controls, safe_path},
@@ -19,13 +21,17 @@ use super::target::OverwriteMode;
 use crate::{
     advice::ShellWord,
     command,
-    selection::{CautionLevel, CautionWording},
+    error::CliError,
+    reader::ReaderSession,
+    selection::{CautionLevel, CautionWording, moment},
 };
 
 /// The number of paths that a sentence names.
 const PATHS_NAMED_MAX: usize = 3;
 /// The most paths in an advised command. A pattern can exclude more files than a command line holds.
 const PATHS_ADVISED_MAX: usize = 20;
+/// The time for which the search for other jobs may delay a command that reads one snapshot anyway.
+const ADVICE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A restored part in JSON output.
 #[derive(Serialize, JsonSchema)]
@@ -38,39 +44,122 @@ pub struct RestoredPart {
 
 impl RestoredPart {
     /// Describes a part.
-    pub fn of(part: &FolderPart) -> Self {
+    pub fn of(part: &StateLayer) -> Self {
         Self {
-            snapshot: part.snapshot.id.to_string(),
-            taken_ms: part.snapshot.taken_at().0,
+            snapshot: part.record.id.to_string(),
+            taken_ms: part.record.taken_at().0,
             job: part.job.as_ref().map(ToString::to_string),
             paths: part.region.roots().map(|path| path.to_string_lossy().into_owned()).collect(),
         }
     }
 }
 
-/// Runs a [`FolderPartSearch`] in a catalog.
-pub async fn find(
-    catalog: &SnapshotCatalog,
-    selected: &SnapshotRecord,
-    folders: &[PathBuf],
-    is_within_sources: bool,
-) -> Result<FolderParts, RepoError> {
-    let records = catalog.records().await?;
-    let search =
-        FolderPartSearch { records: &records, until: catalog.filter().until, selected, folders, is_within_sources };
-    let mut reader = catalog.lock_reader().await?;
-    Ok(search.run(&mut **reader).await)
+/// The snapshots that an address of `restore` or `dump` means.
+pub struct ResolvedFolders {
+    /// The snapshot that the address names.
+    pub snapshot: SnapshotRecord,
+    /// The absolute paths that the command reads.
+    pub folders: Vec<PathBuf>,
+    /// Whether the address asks for the folders whichever jobs hold them, and not for one snapshot.
+    pub is_whole: bool,
+    /// The state to restore. Unless the folders are wanted whole, it has no parts.
+    pub state: FolderState,
+    /// Otherwise, this has the parts of the other jobs.
+    unread: FolderState,
 }
 
-/// Whether an address asks for these folders whichever jobs hold them, and not for one snapshot or job.
-pub fn wants_whole_folders(catalog: &SnapshotCatalog, address: &SnapshotAddress, folders: &[PathBuf]) -> bool {
-    let filter = catalog.filter();
-    let is_by_id = matches!(address.snapshot, SnapshotRef::IdPrefix(_));
-    let is_narrowed = is_by_id || filter.job.is_some() || filter.needs_manifest();
-    !is_narrowed && !folders.is_empty()
+impl ResolvedFolders {
+    /// Resolves an address, and shows the cautions. `paths` are absolute, and default to the path of the address.
+    pub async fn of(session: &ReaderSession, address: &SnapshotAddress, paths: &[PathBuf]) -> Result<Self, CliError> {
+        let mut selection = session.select(address, paths).await?;
+        let is_by_id = matches!(address.snapshot, SnapshotRef::IdPrefix(_));
+        let filter = if is_by_id { &SnapshotFilter::default() } else { session.catalog.filter() };
+        let named = if paths.is_empty() { address.path.as_slice() } else { paths };
+        let is_whole = !is_by_id && !filter.names_snapshots() && (!named.is_empty() || filter.is_last_good);
+        let folders = if named.is_empty() { vec!["/".into()] } else { named.to_vec() };
+        let reach = match address.snapshot {
+            _ if filter.names_snapshots() => FolderReach::Completed,
+            SnapshotRef::Latest => FolderReach::Latest,
+            _ => FolderReach::ItsMoment,
+        };
+
+        let records = session.catalog.records().await?;
+        let selected = &selection.snapshot;
+        let search = FolderSearch { records: &records, filter, selected, folders: &folders, reach };
+        let mut reader = session.catalog.lock_reader().await?;
+        let mut state = FolderState::default();
+        let mut unread = FolderState::default();
+        if is_whole {
+            state = search.run(&mut **reader).await;
+            // The newer snapshot is now a part.
+            selection.cautions.retain(|caution| !matches!(caution, SnapshotCaution::PathPartlyInNewer(_)));
+            selection.cautions.append(&mut state.cautions);
+        } else if records.iter().any(|other| !is_same_job(other, selected)) {
+            unread = tokio::time::timeout(ADVICE_TIMEOUT, search.run(&mut **reader)).await.unwrap_or_default();
+            unread.parts.retain(|part| !is_same_job(&part.record, selected));
+            // One warning names them all, and the restore that it advises gives their commands.
+            if !unread.parts.is_empty() {
+                unread.parts.append(&mut unread.left_out);
+            }
+        }
+
+        let snapshot = session.cautions.accept(selection, &address.snapshot);
+        Ok(Self { snapshot, folders, is_whole, state, unread })
+    }
+
+    /// The parts that are restored only by the id of their snapshot, each with the state that has it.
+    pub fn left_out(&self) -> impl Iterator<Item = (&FolderState, &StateLayer)> {
+        [&self.state, &self.unread].into_iter().flat_map(|state| state.left_out.iter().map(move |part| (state, part)))
+    }
+
+    /// Whether a warning of [`Self::warn`] or a part names this snapshot's series.
+    pub fn mentions(&self, other: &SnapshotRecord) -> bool {
+        let parts = self.state.parts.iter().chain(&self.unread.parts).chain(self.left_out().map(|(_, part)| part));
+        parts.map(|part| part.record.commit.series).any(|series| series == other.commit.series)
+    }
+
+    /// Warns of all that the command lacks, except for the parts that are left out. `start` and `paths` are the path of
+    /// the address and the values of `--path`.
+    pub fn warn(&self, session: &ReaderSession, start: Option<&Path>, paths: &[PathBuf]) {
+        for warning in state_warnings(&self.state) {
+            session.cautions.show_worded(warning);
+        }
+        if self.unread.parts.is_empty() {
+            return;
+        }
+
+        let mut restore =
+            command!("nuthatch restore latest:{} DIRECTORY", ShellWord::path(start.unwrap_or(Path::new("/"))));
+        for path in paths {
+            restore = restore.words("--path").arg(ShellWord::path(path));
+        }
+        if let Some(value) = moment::at_value(self.unread.moment) {
+            restore = restore.words("--at").arg(value);
+        }
+        let describe = |part: &StateLayer| format!("{} has {}", named_job(part), named_paths(part));
+        let mut parts: Vec<String> = self.unread.parts.iter().take(PATHS_NAMED_MAX).map(describe).collect();
+        if self.unread.parts.len() > parts.len() {
+            parts.push("further snapshots have more".into());
+        }
+        let text = format!(
+            "Snapshot {} is of one job only: {}. To get the files of all jobs, {}.",
+            self.snapshot.id.short(),
+            parts.join("; "),
+            session.cautions.advise(restore)
+        );
+        let warning =
+            CautionWording { kind: "part_in_other_job", level: CautionLevel::Warning, text, alternative: None };
+        session.cautions.show_worded(warning);
+    }
 }
 
-fn named_paths(part: &FolderPart) -> String {
+/// The warnings about the snapshots that a state lacks, because they cannot be read or did not exist at its moment.
+pub fn state_warnings(state: &FolderState) -> Vec<CautionWording> {
+    let absent = state.absent_jobs.iter().map(moment::absent_job_warning);
+    state.error.as_ref().map(unchecked_warning).into_iter().chain(absent).collect()
+}
+
+fn named_paths(part: &StateLayer) -> String {
     let mut named: Vec<String> = part.region.roots().take(PATHS_NAMED_MAX).map(safe_path).collect();
     let rest = part.region.roots().count() - named.len();
     if rest > 0 {
@@ -79,16 +168,16 @@ fn named_paths(part: &FolderPart) -> String {
     named.join(", ")
 }
 
-fn named_job(part: &FolderPart) -> String {
+fn named_job(part: &StateLayer) -> String {
     part.job.as_ref().map_or_else(|| "another job".to_owned(), |job| format!("the job {job}"))
 }
 
 /// The sentence for a part that is restored too. Its files are as old as their own snapshot.
-pub fn supplied_note(part: &FolderPart) -> CautionWording {
+pub fn supplied_note(part: &StateLayer) -> CautionWording {
     let text = format!(
         "Snapshot {} from {}, of {}, supplies {}.",
-        part.snapshot.id.short(),
-        human::time(part.snapshot.taken_at()),
+        part.record.id.short(),
+        human::time(part.record.taken_at()),
         named_job(part),
         named_paths(part)
     );
@@ -96,18 +185,13 @@ pub fn supplied_note(part: &FolderPart) -> CautionWording {
 }
 
 /// The warning for a part that is left out.
-pub fn lacking_warning(part: &FolderPart) -> CautionWording {
-    let text = format!("This snapshot lacks {}, which {} backs up.", named_paths(part), named_job(part));
-    CautionWording {
-        kind: "part_in_other_job",
-        level: CautionLevel::Warning,
-        text,
-        alternative: Some(part.snapshot.id),
-    }
+pub fn lacking_warning(part: &StateLayer) -> CautionWording {
+    let text = format!("The version of {} that {} has is left out.", named_paths(part), named_job(part));
+    CautionWording { kind: "part_in_other_job", level: CautionLevel::Warning, text, alternative: Some(part.record.id) }
 }
 
 /// The warning for a search that has failed.
-pub fn unchecked_warning(error: &RepoError) -> CautionWording {
+fn unchecked_warning(error: &RepoError) -> CautionWording {
     let text = format!(
         "Files that only another job backs up may be missing, because a snapshot cannot be read: {}",
         escape_controls(&error.full_message())
@@ -116,7 +200,7 @@ pub fn unchecked_warning(error: &RepoError) -> CautionWording {
 }
 
 /// The values of `--path` that select exactly a part below `start`, unless there are too many.
-pub fn exact_paths(part: &FolderPart, start: &Path) -> Option<Vec<PathBuf>> {
+pub fn exact_paths(part: &StateLayer, start: &Path) -> Option<Vec<PathBuf>> {
     let depth = start.components().count();
     let roots = part.region.roots().filter(|root| *root != start).take(PATHS_ADVISED_MAX + 1);
     let paths: Vec<PathBuf> = roots.map(|root| root.components().skip(depth).collect()).collect();
@@ -125,20 +209,26 @@ pub fn exact_paths(part: &FolderPart, start: &Path) -> Option<Vec<PathBuf>> {
 
 /// The warning for one of `parts`, with the command that adds it to a restore of `start` into `target`.
 pub fn lacking_with_command(
-    parts: &FolderParts,
-    part: &FolderPart,
+    parts: &FolderState,
+    part: &StateLayer,
     start: Option<&Path>,
     target: &Path,
     overwrite: Option<OverwriteMode>,
+    deletes: bool,
 ) -> CautionWording {
-    let id = part.snapshot.id.short();
+    let id = part.record.id.short();
     let mut restore = match start {
         Some(start) => command!("nuthatch restore {}:{} {}", id, ShellWord::path(start), ShellWord::path(target)),
         None => command!("nuthatch restore {} {}", id, ShellWord::path(target)),
     };
     let start = start.unwrap_or(Path::new("/"));
     let (paths, overwrite, caveat) = match exact_paths(part, start) {
-        Some(paths) => (paths, overwrite, ""),
+        Some(paths) => {
+            if deletes {
+                restore = restore.words("--delete");
+            }
+            (paths, overwrite, "")
+        }
         None => {
             let caveat = " That also brings back the files that were deleted since that snapshot.";
             (parts.folders_of(part, start), Some(OverwriteMode::Never), caveat)

@@ -1,10 +1,10 @@
 //! The options that narrow the snapshots of a command: `--at`, `--since`, `--job`, `--tag` and `--source`.
 
-use control::snapshots::SnapshotFilter;
-use jiff::tz::TimeZone;
+use control::snapshots::{Moment, SnapshotFilter};
 use node_host::human;
-use protocol::{job::JobName, path::PathBuf, time::UnixMillis};
+use protocol::{job::JobName, path::PathBuf};
 
+use super::moment::{TypedMoment, bounds};
 use crate::{
     error::CliError,
     options::{paths, period::TypedTime, value_parsers::job_name},
@@ -14,11 +14,11 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct FilterArgs {
     /// Use only snapshots taken at or before this time: 2026-01-31, "2026-01-31 14:30", yesterday, or 3d for three
-    /// days ago.
+    /// days ago. `last-good` means each job's snapshots from before a loss that a hold has noticed.
     ///
     /// A date means the end of that day. A time is local unless it ends with Z or an offset.
-    #[arg(long = "at", value_name = "TIME", value_parser = TypedTime::parse, help_heading = HEADING)]
-    taken_until: Option<TypedTime>,
+    #[arg(long = "at", value_name = "TIME", value_parser = TypedMoment::parse, help_heading = HEADING)]
+    taken_until: Option<TypedMoment>,
     /// Use only snapshots taken at or after this time. A date means the start of that day.
     #[arg(long = "since", value_name = "TIME", value_parser = TypedTime::parse, help_heading = HEADING)]
     taken_since: Option<TypedTime>,
@@ -37,24 +37,10 @@ const HEADING: &str = "Choosing snapshots";
 
 impl FilterArgs {
     /// The filter that the options mean now, on this machine.
-    #[allow(clippy::disallowed_methods, reason = "`yesterday` is relative to the clock that the user sees")]
     pub fn resolve(&self) -> Result<SnapshotFilter, CliError> {
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        let now = UnixMillis(u64::try_from(now.as_millis()).unwrap_or(u64::MAX));
-        let zone = TimeZone::try_system().unwrap_or(TimeZone::UTC);
-        let bounds = |period: TypedTime, option: &str| {
-            period.bounds(now, &zone).ok_or_else(|| CliError::usage(format!("the time of {option} is out of range")))
-        };
-        let mut since = None;
-        if let Some(period) = self.taken_since {
-            let (start, _) = bounds(period, "--since")?;
-            since = Some(start);
-        }
-        let mut until = None;
-        if let Some(period) = self.taken_until {
-            let (_, end) = bounds(period, "--at")?;
-            until = Some(end);
-        }
+        let since = self.taken_since.map(|period| bounds(period, "--since")).transpose()?.map(|(start, _)| start);
+        let moment = self.taken_until.map(TypedMoment::resolve).transpose()?.unwrap_or_default();
+        let until = if let Moment::At(time) = moment { Some(time) } else { None };
         if let (Some(since), Some(until)) = (since, until)
             && since > until
         {
@@ -63,14 +49,22 @@ impl FilterArgs {
             return Err(CliError::usage(format!("--since ({since}) is later than --at ({until})")));
         }
         let sources = self.with_sources.iter().map(|path| paths::in_snapshot(path)).collect::<Result<_, _>>()?;
-        Ok(SnapshotFilter { since, until, job: self.of_job.clone(), tags: self.with_tags.clone(), sources })
+        let is_last_good = moment == Moment::LastGood;
+        Ok(SnapshotFilter {
+            since,
+            until,
+            is_last_good,
+            job: self.of_job.clone(),
+            tags: self.with_tags.clone(),
+            sources,
+        })
     }
 }
 
 /// The names of the options that have made this filter.
 pub(super) fn given_options(filter: &SnapshotFilter) -> String {
     let options = [
-        ("--at", filter.until.is_some()),
+        ("--at", filter.moment() != Moment::Now),
         ("--since", filter.since.is_some()),
         ("--job", filter.job.is_some()),
         ("--tag", !filter.tags.is_empty()),

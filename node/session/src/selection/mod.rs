@@ -1,6 +1,7 @@
 //! Command-line parsing of snapshot addresses, and the wording for the outcome of `actors_client::snapshots::select`.
 
 mod filter;
+pub mod moment;
 pub mod purged;
 mod reporter;
 mod wording;

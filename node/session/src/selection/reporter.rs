@@ -5,14 +5,15 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use actors_client::snapshots::{SelectedSnapshot, SnapshotOverview};
-use control::snapshots::{DataLoss, SnapshotCaution, SnapshotRef};
+use control::snapshots::{DataLoss, Moment, SnapshotCaution, SnapshotRef, has_earlier_good_state, has_named_job};
 use node_host::text::escape_controls;
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
 use repo::Snapshot;
 use serde_json::{Value, json};
 
-use super::{CautionLevel, CautionWording, purged};
+use super::{CautionLevel, CautionWording, moment, purged};
 use crate::{
+    advice::AdvisedCommand,
     command,
     error::{CliError, CommandExit},
     terminal::output::CommandOutput,
@@ -45,6 +46,8 @@ struct ShownCautions {
     /// The wording of those, and of the command's own cautions.
     wordings: Vec<CautionWording>,
     postponed: Vec<SnapshotCaution>,
+    /// The snapshots of the last good state, if it has several jobs and the command reads the newest state.
+    last_good: Vec<SnapshotId>,
     /// Whether the user has not got the files that they asked for.
     lacks_requested_files: bool,
 }
@@ -54,6 +57,18 @@ impl CautionReporter {
     pub fn new(output: CommandOutput, options: String) -> Self {
         output.attach("cautions", json!([]));
         Self { output, reader_options: options, next_step: NextStep::Restore, shown: Mutex::default() }
+    }
+
+    /// Prepares for a command that reads these snapshots at a moment. The advice for a loss then covers all jobs.
+    pub fn set_moment(&self, records: &[SnapshotRecord], moment: Moment) {
+        match moment {
+            Moment::LastGood if !has_earlier_good_state(records) => self.show_worded(moment::no_loss_warning()),
+            Moment::Now if has_named_job(records) && has_earlier_good_state(records) => {
+                let last_good = Moment::LastGood.newest_of_each_series(records);
+                self.shown().last_good = last_good.iter().map(|snapshot| snapshot.id).collect();
+            }
+            _ => {}
+        }
     }
 
     /// Shows the cautions of the selection for `reference`, and returns its snapshot.
@@ -71,7 +86,11 @@ impl CautionReporter {
         };
 
         for caution in &selection.cautions {
-            self.show_with(caution, advice);
+            if *reference == SnapshotRef::Latest && self.is_about_last_good(caution) {
+                self.show_with(caution, |_| self.last_good_advice(self.next_step));
+            } else {
+                self.show_with(caution, advice);
+            }
         }
         self.shown().lacks_requested_files |= selection.is_outdated;
         selection.snapshot
@@ -93,12 +112,33 @@ impl CautionReporter {
 
     /// Shows a caution of a command that names no snapshot.
     pub fn show(&self, caution: &SnapshotCaution) {
-        self.show_with(caution, |id| self.restore_advice(id));
+        if self.is_about_last_good(caution) {
+            self.show_with(caution, |_| self.last_good_advice(NextStep::Restore));
+        } else {
+            self.show_with(caution, |id| self.restore_advice(id));
+        }
+    }
+
+    /// Whether a caution names a snapshot whose id would restore only one job of the last good state.
+    fn is_about_last_good(&self, caution: &SnapshotCaution) -> bool {
+        caution.loss().is_some_and(|loss| self.shown().last_good.contains(&loss.earlier.id))
+    }
+
+    fn last_good_advice(&self, next_step: NextStep) -> String {
+        match next_step {
+            NextStep::Restore => self.advise(command!("nuthatch restore latest DIRECTORY --at last-good")),
+            NextStep::Repeat => "repeat this command with --at last-good".into(),
+            NextStep::RepeatElsewhere => "repeat this command with --at last-good, and a new destination".into(),
+        }
     }
 
     fn restore_advice(&self, id: SnapshotId) -> String {
-        let restore = command!("nuthatch restore {} DIRECTORY", id.short()).words(&self.reader_options).as_written();
-        format!("run {restore} with an empty directory")
+        self.advise(command!("nuthatch restore {} DIRECTORY", id.short()))
+    }
+
+    /// The advice to run a restore that reads the same snapshots as this command.
+    pub(crate) fn advise(&self, restore: AdvisedCommand) -> String {
+        format!("run {} with an empty directory", restore.words(&self.reader_options).as_written())
     }
 
     /// Shows a caution unless it repeats an earlier one. `advice` says how to get the files of an alternative snapshot.

@@ -14,14 +14,13 @@ use node_session::{
     options::paths,
     reader::{ReadArgs, ReaderSession},
     render::{run_result, run_result::FileError},
-    restore::other_jobs,
+    restore::other_jobs::{self, ResolvedFolders},
     selection::{self, NextStep},
     terminal::{json_help, output, output::CommandOutput, signals::StopSignals},
 };
 use protocol::{
     format::tree::{Entry, EntryContent},
     path::{StoredPath, StoredPathBuf},
-    replicated::SnapshotRecord,
 };
 use repo::RepoError;
 use schemars::JsonSchema;
@@ -33,9 +32,10 @@ const REDIRECT_HINT: &str = "Redirect the output to a file or a program, or use 
 
 /// Write a file, or a directory as tar or zip, to standard output.
 ///
-/// Names in an archive start with the last component of PATH. If anything cannot be read, the command stops with exit
+/// `latest:PATH` has the newest files that any job has stored there. Names in an archive start with the last component
+/// of PATH. If anything cannot be read, the command stops with exit
 /// code 1, and tar and unzip reject the output. The exit code is 3 if entries were left out because the format cannot
-/// hold them or they belong to other accounts, or if `latest` had to pass over a snapshot that cannot be read.
+/// hold them, they belong to other accounts or their job is restored only on request, or if `latest` had to pass over a snapshot that cannot be read.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<DumpReport>("\
 Examples:
@@ -94,8 +94,9 @@ pub async fn run(mut args: DumpArgs, output: CommandOutput) -> Result<CommandExi
 }
 
 async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -> Result<CommandExit, CliError> {
-    let record = session.resolve(&args.address, &[]).await?;
-    let view = session.catalog.view(&record).await?;
+    let resolved = Box::pin(ResolvedFolders::of(session, &args.address, &[])).await?;
+    let record = &resolved.snapshot;
+    let view = session.catalog.view(record).await?;
     let path = args.address.path.as_deref().unwrap_or(StoredPath::new("/"));
     let snapshot = view.open_snapshot(record.commit.object).await.map_err(selection::unreadable_snapshot)?;
     session.cautions.show_failed_dumps(&snapshot);
@@ -108,7 +109,11 @@ async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -
     if is_shown {
         check_for_terminal(path, &entry, format)?;
     }
-    let mut export = SnapshotExport::of_entry(view, &snapshot, path, entry, format)?;
+    let export = SnapshotExport::of_entry(view, &snapshot, path, entry, format)?;
+    let mut export = node_web::archive_with_parts(export, &session.catalog, &resolved.state, path).await?;
+    for part in &resolved.state.parts {
+        output.status(&other_jobs::supplied_note(part).text);
+    }
     match &args.target {
         Some(target) => write_file(&mut export, target).await?,
         None if is_shown => show_on_terminal(&mut export, path).await?,
@@ -152,30 +157,11 @@ async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -
         ));
     }
     let exit = run_result::report_file_errors(&summary.skipped, "left out", output);
-    let lacks_part = Box::pin(warn_of_other_jobs(args, session, &record)).await?;
-    Ok(if lacks_part { CommandExit::FileErrors } else { exit })
-}
-
-/// Warns of the parts of the folder that other jobs hold, because an archive has one snapshot. Returns whether it did.
-async fn warn_of_other_jobs(
-    args: &DumpArgs,
-    session: &ReaderSession,
-    record: &SnapshotRecord,
-) -> Result<bool, CliError> {
-    let folders = args.address.path.as_slice();
-    if !other_jobs::wants_whole_folders(&session.catalog, &args.address, folders) {
-        return Ok(false);
+    resolved.warn(session, args.address.path.as_deref(), &[]);
+    for (_, part) in resolved.left_out() {
+        session.cautions.show_worded(other_jobs::lacking_warning(part));
     }
-    let parts = other_jobs::find(&session.catalog, record, folders, false).await?;
-    for warning in parts
-        .found
-        .iter()
-        .map(other_jobs::lacking_warning)
-        .chain(parts.error.as_ref().map(other_jobs::unchecked_warning))
-    {
-        session.cautions.show_worded(warning);
-    }
-    Ok(!parts.found.is_empty() || parts.error.is_some())
+    Ok(if resolved.state.is_complete() { exit } else { CommandExit::FileErrors })
 }
 
 /// Returns the archive format, or `None` for the content of a file.

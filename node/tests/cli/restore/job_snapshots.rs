@@ -71,7 +71,8 @@ fn snapshots_are_chosen_and_listed_by_job(fleet: &Fleet, [main, old, usb, wiki, 
     let chosen = |done: Done| (done.well()["snapshot"].clone(), done.well()["cautions"].clone());
     let planned =
         |more: &[&str]| chosen(fleet.client("a", &[&["restore", "latest", &out, "--dry-run"], more].concat()));
-    assert_eq!(planned(&[]), (json!(main), json!([])));
+    let (snapshot, cautions) = planned(&[]);
+    assert_eq!((snapshot, values(&cautions, "kind")), (json!(main), json!(["part_in_other_job"])));
     assert_eq!(planned(&["--path", &fleet.file("source/note")]), (json!(main), json!([])));
 
     // `main` has only a part of this folder. It has the letters of `old` too, so they are not missing.

@@ -7,6 +7,8 @@ pub mod destinations;
 pub mod file_types;
 pub mod finding;
 pub mod job_snapshots;
+mod moment_model;
+mod moments;
 pub mod mount;
 pub mod my_backups;
 pub mod new_system;

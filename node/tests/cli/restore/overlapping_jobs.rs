@@ -9,6 +9,7 @@ use crate::{
     support::{
         agent::eventually,
         fleet::{Fleet, Node, nuthatch, put, run},
+        host::split_line,
         trees::restored_path,
     },
     web::fleet_page::Web,
@@ -64,19 +65,36 @@ fn command_adds_the_other_job(fleet: &Fleet, main: &serde_json::Value) {
     restore("out", &[]).fails(1, "invalid", &["poster.psd"]);
     assert!(!fleet.path("out/note").exists());
 
-    let replaced = restore("out", &["--overwrite", "always"]);
-    assert_eq!((replaced.code, &replaced.json()["cautions"][0]["kind"]), (3, &json!("part_in_other_job")));
+    // --delete reads one snapshot, and leaves the other job's files alone.
+    put(&fleet.path("out/extra"), "new");
+    let deleted = restore("out", &["--overwrite", "always", "--delete", "--yes"]);
+    assert_eq!((deleted.code, &deleted.json()["cautions"][0]["kind"]), (3, &json!("part_in_other_job")));
     assert_eq!(fs::read_to_string(fleet.path("out/art/poster.psd")).unwrap(), "edited");
-    fs::remove_file(fleet.path("out/art/poster.psd")).unwrap();
-    restore("out", &["--overwrite", "never"]).well();
+    assert!(!fleet.path("out/extra").exists());
+    restore("out", &["--overwrite", "always"]).well();
     assert_whole(&fleet.path("out"));
 
     assert_eq!(restore("art", &["--path", "art"]).well()["files"], 1);
-    let unmatched =
-        run(&mut fleet.client_command("a", &["restore", &address, &fleet.file("psd"), "--include", "*.psd"]));
-    assert!(unmatched.code == 1 && unmatched.stderr.contains(&main.as_str().unwrap()[..8]), "{unmatched:?}");
+    assert_eq!(restore("psd", &["--include", "*.psd"]).well()["files"], 1);
+    restore("pdf", &["--include", "*.pdf"]).fails(1, "not_found", &["--include"]);
     restore("none", &["--exclude", "*", "--exclude", "!*.pdf"]).fails(1, "not_found", &["every file"]);
-    assert_eq!(fleet.client("a", &["dump", &address, "--target", &fleet.file("work.tar")]).code, 3);
+    fleet.client("a", &["dump", &address, "--target", &fleet.file("work.zip")]).well();
+    fleet.client("a", &["dump", &address, "--target", &fleet.file("work.tar")]).well();
+    tar::Archive::new(fs::File::open(fleet.path("work.tar")).unwrap()).unpack(fleet.path("unpacked")).unwrap();
+    assert_whole(&fleet.path("unpacked/work"));
+
+    // An id means one snapshot, and its warning has the command for all jobs.
+    let by_id = format!("{}:{}", main.as_str().unwrap(), fleet.file("source/work"));
+    let one = fleet.client("a", &["restore", &by_id, &fleet.file("one")]).well();
+    assert!(fleet.path("one/art/deleted.psd").exists());
+    follow(fleet, one["cautions"][0]["message"].as_str().unwrap(), "all");
+    assert_whole(&fleet.path("all"));
+}
+
+/// Runs the restore that a caution advises, into this directory.
+pub(super) fn follow(fleet: &Fleet, caution: &str, directory: &str) -> serde_json::Value {
+    let command = caution.split('`').nth(1).unwrap().replace('\'', "").replace("DIRECTORY", &fleet.file(directory));
+    run(nuthatch().args(&split_line(&command)[1..]).arg("--json")).well()
 }
 
 fn page_adds_the_other_job(fleet: &Fleet, hourly: &str) {
@@ -85,9 +103,9 @@ fn page_adds_the_other_job(fleet: &Fleet, hourly: &str) {
     let web = Web::start_my_backups(command);
     let work = fleet.file("source/work");
     let preview = web.get(&format!("/restore/confirm?snapshot={hourly}&path={work}"));
-    let preview = preview.is(200, &["of the job main, supplies", "--path</span> work/art/poster.psd"]);
+    let preview = preview.is(200, &["of the job main, supplies", "latest:"]);
     let archive = web.get(&format!("/restore/download/tar?snapshot={hourly}&path={work}"));
-    archive.is(200, &["nuthatch-missing-files.txt", "art/poster.psd: it is in snapshot"]);
+    assert!(!archive.is(200, &["work/art/poster.psd"]).body.contains("nuthatch-missing-files.txt"));
     web.post("/restore/jobs", &[("snapshot", hourly), ("path", &work)]).is(303, &[]);
     eventually(|| web.get("/restore/jobs/1").body, |page| page.contains("The restore is complete"));
     assert_whole(preview.between("<dd class=\"mono path\">", "<").as_ref());

@@ -58,7 +58,7 @@ fn latest_with_a_path_prefers_a_snapshot_that_holds_all_of_it(fleet: &Fleet) {
     let part = fleet.client("a", &["backup", &fleet.file("source/top")]).well()["snapshot"].clone();
     let done = restore(fleet, "source", "whole-one", &[]).well();
     assert_eq!((&done["snapshot"], read(&fleet.path("whole-one/sub/inner"))), (&whole, "inner\n".into()));
-    assert!(done["notes"].to_string().contains("holds only a part"), "{done}");
+    assert_eq!((&done["layers"][0]["snapshot"], &done["cautions"]), (&part, &serde_json::json!([])));
     assert_eq!(restore(fleet, "source/top", "whole-two", &[]).well()["snapshot"], part);
     // No snapshot holds all of the parent directory.
     assert_eq!(restore(fleet, "", "whole-three", &[]).well()["snapshot"], part);

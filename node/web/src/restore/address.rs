@@ -73,7 +73,16 @@ pub(super) fn malformed_address() -> PageError {
 
 /// The `SNAPSHOT:PATH` argument of a command.
 pub(super) fn command_argument(snapshot: &SnapshotId, path: &Path) -> OsString {
-    let mut argument = OsString::from(format!("{}:", snapshot.short()));
+    argument_with_path(&snapshot.short().to_string(), path)
+}
+
+/// The `latest:PATH` argument of a command.
+pub(super) fn latest_argument(path: &Path) -> OsString {
+    argument_with_path("latest", path)
+}
+
+fn argument_with_path(snapshot: &str, path: &Path) -> OsString {
+    let mut argument = OsString::from(format!("{snapshot}:"));
     argument.push(&*shown(path));
     argument
 }

@@ -24,7 +24,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use actors_client::{
     KitReader, LocalLink,
-    snapshots::{FolderParts, ListedSnapshot, SnapshotCatalog, SnapshotListing},
+    snapshots::{FolderReach, FolderSearch, FolderState, ListedSnapshot, SnapshotCatalog, SnapshotListing},
 };
 use axum::Router;
 use control::snapshots::{SnapshotFilter, SnapshotRef};
@@ -35,7 +35,7 @@ use node_session::{
     local,
     options::args::DataArgs,
     reader::{ReaderSession, ReaderSource},
-    restore::{other_jobs, target},
+    restore::target,
     selection::CautionReporter,
     session::{ClientSession, reader_env},
     terminal::output::CommandOutput,
@@ -48,6 +48,7 @@ use protocol::{
 };
 use repo::{ChunkCache, DirectorySizer, RepoErrorKind, SnapshotView};
 
+pub use self::download::archive_with_parts;
 use self::{
     address::EntryAddress,
     display::{CautionNotice, EntryRow},
@@ -103,13 +104,25 @@ impl SnapshotItem {
         EntryRow { name: format!("{} of {}", human::counted(self.picked.len() as u64, "item"), row.name), ..row }
     }
 
-    /// Finds what other jobs have of the entry, or of its ticked part.
-    async fn parts_in_other_jobs(&self, catalog: &SnapshotCatalog) -> Result<FolderParts, PageError> {
-        let mut folders: Vec<PathBuf> = self.picked.iter().map(|(path, _)| path.clone()).collect();
+    /// Finds the state of the folder, or of the ticked ones. A file always has the version that the page shows.
+    async fn folder_state(&self, catalog: &SnapshotCatalog) -> Result<(FolderReach, FolderState), PageError> {
+        let whole = [(self.path.clone(), self.entry.clone())];
+        let wanted = if self.picked.is_empty() { &whole[..] } else { &self.picked };
+        let folders = wanted.iter().filter(|(_, entry)| display::is_folder(entry));
+        let folders: Vec<PathBuf> = folders.map(|(path, _)| path.clone()).collect();
+        let reach = FolderReach::Completed;
         if folders.is_empty() {
-            folders.push(self.path.clone());
+            return Ok((reach, FolderState::default()));
         }
-        Ok(Box::pin(other_jobs::find(catalog, &self.snapshot, &folders, true)).await?)
+
+        let records = catalog.records().await?;
+        let filter = catalog.filter();
+        let mut search = FolderSearch { records: &records, filter, selected: &self.snapshot, folders: &folders, reach };
+        let mut reader = catalog.lock_reader().await?;
+        if !filter.names_snapshots() {
+            search.reach = search.reach_on_page(&mut **reader, &self.path).await;
+        }
+        Ok((search.reach, search.run(&mut **reader).await))
     }
 
     /// The paths of the ticked entries, relative to the folder.

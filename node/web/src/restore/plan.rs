@@ -1,11 +1,18 @@
 //! The restore that a page offers, both as a request and as the equivalent `restore` command.
 
-use std::io;
+use std::{ffi::OsString, io};
 
-use actors_client::{ResourceLimits, RestoreRequest, snapshots::FolderParts};
+use actors_client::{
+    ResourceLimits, RestoreRequest,
+    snapshots::{FolderReach, FolderState},
+};
 use env::run_blocking;
 use node_host::{human, os, text::safe_path};
-use node_session::{command, restore::other_jobs};
+use node_session::{
+    command,
+    restore::other_jobs,
+    selection::{CautionWording, moment},
+};
 use protocol::{
     ids::SnapshotId,
     path::{Path, PathBuf, from_host, is_windows, to_host},
@@ -23,7 +30,7 @@ const NAMES_TRIED_MAX: u32 = 1000;
 
 /// A restore of one entry, or of the ticked entries of one folder.
 pub(super) struct PlannedRestore {
-    /// One for the snapshot on the page, and one for each other job that supplies what it has left out.
+    /// One for the snapshot on the page, and one for each other job that supplies a part.
     pub(super) requests: Vec<RestoreRequest>,
     /// The parts that the other jobs supply, and those that are not restored.
     pub(super) notices: Vec<CautionNotice>,
@@ -68,9 +75,8 @@ impl PlannedRestore {
             // A few files are cheap to compare, which finds damage that has left their sizes and times unchanged.
             (OverwritePolicy::Always, Some("always"))
         };
-        let command_for = |snapshot: &SnapshotId, paths: &[PathBuf], mode: Option<&str>| {
-            let mut command =
-                page.client_command("restore").arg(address::command_argument(snapshot, &source)).arg(&target);
+        let command_for = |address: OsString, paths: &[PathBuf], mode: Option<&str>| {
+            let mut command = page.client_command("restore").arg(address).arg(&target);
             for path in paths {
                 command = command.option("--path", path);
             }
@@ -80,13 +86,21 @@ impl PlannedRestore {
             command
         };
 
-        let parts = item.parts_in_other_jobs(&state.catalog).await?;
-        let mut command = command_for(&item.snapshot.id, &paths, mode);
-        for part in parts.supplied() {
-            command = command.then(match other_jobs::exact_paths(part, &source) {
-                Some(paths) => command_for(&part.snapshot.id, &paths, mode.and(Some("never"))),
-                None => command_for(&part.snapshot.id, &parts.folders_of(part, &source), Some("never")),
-            });
+        let by_id = |snapshot: &SnapshotId| address::command_argument(snapshot, &source);
+        let (reach, parts) = item.folder_state(&state.catalog).await?;
+        let mut command = command_for(by_id(&item.snapshot.id), &paths, mode);
+        if reach == FolderReach::Completed {
+            for part in &parts.parts {
+                command = command.then(match other_jobs::exact_paths(part, &source) {
+                    Some(paths) => command_for(by_id(&part.record.id), &paths, mode.and(Some("never"))),
+                    None => command_for(by_id(&part.record.id), &parts.folders_of(part, &source), Some("never")),
+                });
+            }
+        } else if !parts.parts.is_empty() {
+            command = command_for(address::latest_argument(&source), &paths, mode);
+            if let Some(value) = moment::at_value(parts.moment) {
+                command = command.option("--at", value);
+            }
         }
 
         let mut options = RestoreOptions { overwrite, data_dirs: state.data_dirs.clone(), ..RestoreOptions::default() };
@@ -100,15 +114,11 @@ impl PlannedRestore {
     }
 }
 
-fn other_job_notices(parts: &FolderParts, path: &Path) -> Vec<CautionNotice> {
-    let mut wordings = Vec::from_iter(parts.error.as_ref().map(other_jobs::unchecked_warning));
-    for part in &parts.found {
-        wordings.push(if part.is_on_request {
-            other_jobs::lacking_warning(part)
-        } else {
-            other_jobs::supplied_note(part)
-        });
-    }
+fn other_job_notices(parts: &FolderState, path: &Path) -> Vec<CautionNotice> {
+    let mut wordings = other_jobs::state_warnings(parts);
+    wordings.extend(parts.cautions.iter().map(CautionWording::of));
+    wordings.extend(parts.left_out.iter().map(other_jobs::lacking_warning));
+    wordings.extend(parts.parts.iter().map(other_jobs::supplied_note));
     wordings.into_iter().map(|wording| display::caution_notice(wording, Some(path))).collect()
 }
 

@@ -157,7 +157,8 @@ impl RestoreSelector {
         let unmatched = self.include.unused().filter(|(_, pattern)| !pattern.is_negated);
         let unmatched: Vec<String> = unmatched.map(|(_, pattern)| pattern.text.clone()).collect();
         let has_selected = self.has_selected.load(Ordering::Relaxed);
-        if !self.include.list().is_empty() && !has_selected {
+        // With a region, another snapshot may have the matches.
+        if !self.include.list().is_empty() && !has_selected && self.region.is_none() {
             let option = format!("--include {}", quoted_list(&unmatched));
             let message = format!(
                 "nothing was restored: {} selects nothing below {} in the snapshot. Compare it with `nuthatch snapshot \

@@ -1,6 +1,7 @@
 //! The wording of the cautions that only `recover` has. The kinds are stable names in its JSON output.
 
 use actors_client::UnfinishedRecovery;
+use actors_client::snapshots::{LeftOutReason, StateLayer};
 use control::advice::Cure;
 use node_host::{
     human,
@@ -19,7 +20,7 @@ use protocol::{
 };
 use repo::RepoError;
 
-use super::plan::{LeftOutReason, RecoveryLayer, paths_text};
+use super::plan::{layer_text, paths_text};
 
 /// A snapshot's id and date.
 pub fn snapshot_label(record: &SnapshotRecord) -> String {
@@ -69,7 +70,7 @@ pub fn same_stream(record: &SnapshotRecord, job: &JobName, path: &str) -> Cautio
     CautionWording { alternative: Some(record.id), ..warning("same_stream", text) }
 }
 
-pub fn left_out(layer: &RecoveryLayer, job: &str, reason: &LeftOutReason) -> CautionWording {
+pub fn left_out(layer: &StateLayer, job: &str, reason: &LeftOutReason) -> CautionWording {
     let why = match reason {
         LeftOutReason::WaitsFor(path) => format!("waits for {}", safe_path(path)),
         LeftOutReason::Removed => "is no longer in the policy".into(),
@@ -97,10 +98,10 @@ pub fn excluded(newer: &SnapshotRecord, older: &SnapshotRecord, rules: &[&str]) 
 
 pub fn later_unused(recovery: &UnfinishedRecovery, count: usize) -> CautionWording {
     let text = format!(
-        "This continues the recovery that began at {}, and leaves out {} made since. To start anew from the newest \
+        "This continues the recovery that began at {}, and leaves out {}. To start anew from the newest \
          snapshots, first run {}.",
         human::time(recovery.started),
-        human::counted(count as u64, "snapshot"),
+        human::counted(count as u64, "later snapshot"),
         Cure::AbandonRecovery
     );
     note("later_unused", text, None)
@@ -116,12 +117,12 @@ pub fn missing_drive(record: &SnapshotRecord, drive: &Path) -> CautionWording {
     warning("missing_drive", text)
 }
 
-pub fn filled_from_older(damaged: &SnapshotRecord, filler: &RecoveryLayer) -> CautionWording {
+pub fn filled_from_older(damaged: &SnapshotRecord, filler: &StateLayer) -> CautionWording {
     let text = format!(
         "Snapshot {} has damaged directories, so this recovery took {}. Later changes are missing there, and deleted \
          files may be back.",
         damaged.id.short(),
-        filler.text()
+        layer_text(filler)
     );
     warning("filled_from_older", text)
 }

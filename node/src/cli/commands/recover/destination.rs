@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use actors_client::snapshots::StateLayer;
 use node_formats::archive::relative_name;
 use node_host::text::safe_path;
 use protocol::{
@@ -9,8 +10,6 @@ use protocol::{
     system::System,
 };
 use repo::PathRegion;
-
-use super::plan::RecoveryLayer;
 
 /// The place to which files are restored.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,7 +30,7 @@ pub struct RestoreRoute {
 impl RecoveryDestination {
     /// `is_all_drives` says that the user typed `/` on Windows. The root of the only drive that was backed up means
     /// the same, because nobody wants `C:\C\Users`.
-    pub fn new(target: &Path, is_all_drives: bool, layers: &[RecoveryLayer]) -> Self {
+    pub fn new(target: &Path, is_all_drives: bool, layers: &[StateLayer]) -> Self {
         let mut roots = layers.iter().flat_map(|layer| layer.region.roots());
         let is_only_drive = cfg!(windows) && roots.all(|root| drive_of(root).is_some_and(|drive| drive == target));
         if is_all_drives || is_only_drive { Self::Drives(target.into()) } else { Self::Below(target.into()) }

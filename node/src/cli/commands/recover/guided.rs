@@ -6,7 +6,8 @@
 use std::path::{Path, PathBuf};
 
 use actors_client::{ClientProfile, UnfinishedRecovery, is_scheduled};
-use node_host::{os, text::safe_path};
+use control::snapshots::{Moment, has_earlier_good_state};
+use node_host::{human, os, text::safe_path};
 use node_session::{
     command,
     error::CliError,
@@ -19,7 +20,7 @@ use node_session::{
         output::{CommandOutput, print_stderr},
     },
 };
-use protocol::recovery_token::RecoveryToken;
+use protocol::{recovery_token::RecoveryToken, replicated::SnapshotRecord};
 
 use super::{RecoverArgs, secret::TakeoverSecret};
 use crate::service::manager;
@@ -99,6 +100,22 @@ fn ask_new_folder() -> Result<PathBuf, CliError> {
         }
         print_stderr(&format!("{} is in use. Choose another.", safe_path(&folder)));
     }
+}
+
+/// Proposes the last good state if it is not the newest one. Returns it if the user accepts.
+pub fn propose_last_good(snapshots: &[SnapshotRecord]) -> Option<Moment> {
+    if !has_earlier_good_state(snapshots) {
+        return None;
+    }
+    let newest = Moment::Now.newest_of_each_series(snapshots);
+    let before_loss =
+        Moment::LastGood.newest_of_each_series(snapshots).into_iter().rfind(|good| !newest.contains(good));
+    let since = before_loss.map(|good| format!(" after {}", human::time(good.taken_at()))).unwrap_or_default();
+    let question = format!(
+        "Files were lost or replaced{since}, as happens with ransomware. The last good state has them, and lacks the \
+         later changes of the jobs concerned. Restore the last good state instead of the newest one?"
+    );
+    input::ask_until_yes_no(&question).then_some(Moment::LastGood)
 }
 
 /// Waits while the user moves the files, and starts the agent's service. Returns whether it has.

@@ -1,27 +1,52 @@
 //! The start and the end of a recovery's stored record, and `recover --abandon`.
 
-use actors_client::{Client, UnfinishedRecovery};
-use control::advice::Cure;
+use actors_client::snapshots::StateLayer;
+use actors_client::{Client, SnapshotReader as _, UnfinishedRecovery};
+use control::{advice::Cure, snapshots::Moment};
 use node_session::{
     error::{CliError, CommandExit},
     options::args::DataArgs,
     terminal::output::CommandOutput,
 };
-use protocol::{ids::SnapshotId, time::UnixMillis};
+use protocol::{ids::SnapshotId, replicated::SnapshotRecord, time::UnixMillis};
 
-use super::{
-    RecoverReport,
-    plan::{RecoveryLayer, RecoveryPlan, complete_snapshots},
-};
+use super::{RecoverReport, plan::complete_snapshots};
 
 /// The record of this run's recovery.
-pub struct StoredRecovery(UnfinishedRecovery);
+pub struct StoredRecovery(pub UnfinishedRecovery);
 
 impl StoredRecovery {
-    /// The record of the unfinished recovery, or else a new one with the plan's snapshots. Nothing is stored yet.
-    pub fn new(unfinished: Option<UnfinishedRecovery>, plan: &RecoveryPlan, now: UnixMillis) -> Self {
-        let new = || UnfinishedRecovery { started: now, candidates: plan.candidates.clone(), used: Vec::new() };
-        Self(unfinished.unwrap_or_else(new))
+    /// The `unfinished` recovery, or else a new one, limited to the moment that this run has chosen. Nothing is stored
+    /// yet. Once a recovery has written files, its moment cannot change, because the two states would mix.
+    pub fn new(
+        client: &Client,
+        all: &[SnapshotRecord],
+        unfinished: Option<UnfinishedRecovery>,
+        moment: Option<Moment>,
+        now: UnixMillis,
+    ) -> Result<Self, CliError> {
+        let mut recovery = unfinished.map_or_else(|| of_newest(client, all, now), Ok)?;
+        let Some(moment) = moment else { return Ok(Self(recovery)) };
+        let of_moment = complete_snapshots(client, all, moment)?;
+        let is_of_moment = |id: &SnapshotId| of_moment.iter().any(|record| record.id == *id);
+        if recovery.used.is_empty() {
+            recovery.candidates.retain(is_of_moment);
+            return Ok(Self(recovery));
+        }
+
+        let is_candidate = |record: &SnapshotRecord| recovery.candidates.contains(&record.id);
+        let has_later = all.iter().any(|record| is_candidate(record) && !is_of_moment(&record.id));
+        let lacks_earlier = of_moment.iter().any(|record| record.at < recovery.started && !is_candidate(record));
+        if has_later || lacks_earlier {
+            return Err(CliError::invalid(
+                "an unfinished recovery is restoring another moment, so nothing was restored",
+            )
+            .hint(format!(
+                "To continue it, leave out --at. To start anew, run {} and repeat this with an empty directory.",
+                Cure::AbandonRecovery
+            )));
+        }
+        Ok(Self(recovery))
     }
 
     /// The snapshots that its runs have read.
@@ -30,7 +55,7 @@ impl StoredRecovery {
     }
 
     /// Stores the record before these layers are read, so that a later run knows whose files may be on disk.
-    pub async fn save(&mut self, client: &Client, layers: &[RecoveryLayer]) {
+    pub async fn save(&mut self, client: &Client, layers: &[StateLayer]) {
         for layer in layers {
             if !self.0.used.contains(&layer.record.id) {
                 self.0.used.push(layer.record.id);
@@ -43,10 +68,14 @@ impl StoredRecovery {
 /// Stores a record with the current snapshots right after a takeover, because the next step may fail and a backup may
 /// follow. Nothing expires so soon, so the record need not name the snapshots that it uses yet.
 pub async fn begin(client: &Client, now: UnixMillis) -> Result<UnfinishedRecovery, CliError> {
-    let candidates = complete_snapshots(client).await?.iter().map(|record| record.id).collect();
-    let recovery = UnfinishedRecovery { started: now, candidates, used: Vec::new() };
+    let recovery = of_newest(client, &client.snapshots().await?, now)?;
     store(client, &recovery).await;
     Ok(recovery)
+}
+
+fn of_newest(client: &Client, all: &[SnapshotRecord], now: UnixMillis) -> Result<UnfinishedRecovery, CliError> {
+    let candidates = complete_snapshots(client, all, Moment::Now)?.iter().map(|record| record.id).collect();
+    Ok(UnfinishedRecovery { started: now, candidates, used: Vec::new() })
 }
 
 /// Saves the record. A failure is only a warning, because it must not stop the recovery.

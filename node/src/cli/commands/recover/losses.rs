@@ -3,6 +3,7 @@
 //! A layer is a snapshot with the paths that are restored from it. A loss is data that an earlier snapshot has and a
 //! later one lacks.
 
+use actors_client::snapshots::StateLayer;
 use actors_client::{
     Client, SnapshotReader as _,
     snapshots::{SelectionScope, select},
@@ -18,12 +19,10 @@ use protocol::{
     path::Path,
 };
 
-use super::plan::RecoveryLayer;
-
 /// Shows the cautions, and returns the earlier snapshots that they name for having more data.
 pub async fn show_cautions(
     client: &mut Client,
-    layers: &[RecoveryLayer],
+    layers: &[StateLayer],
     reporter: &CautionReporter,
 ) -> Result<Vec<SnapshotId>, CliError> {
     let all = client.snapshots().await?;
@@ -46,12 +45,7 @@ pub async fn show_cautions(
 
 /// Whether the recovery compensates for the loss in `shrunk`: the earlier snapshot is a layer too, and the older layers
 /// of either series add enough bytes for the loss to count as ended.
-async fn is_compensated(
-    client: &mut Client,
-    layers: &[RecoveryLayer],
-    shrunk: &RecoveryLayer,
-    loss: &DataLoss,
-) -> bool {
+async fn is_compensated(client: &mut Client, layers: &[StateLayer], shrunk: &StateLayer, loss: &DataLoss) -> bool {
     let (Some(before), Some(after)) = (&loss.before, &loss.after) else { return false };
     if !layers.iter().any(|layer| layer.record.id == loss.earlier.id) {
         return false;
@@ -67,7 +61,7 @@ async fn is_compensated(
 }
 
 /// The length of a layer's files, as far as they can be listed.
-async fn bytes_in(client: &mut Client, layer: &RecoveryLayer) -> u64 {
+async fn bytes_in(client: &mut Client, layer: &StateLayer) -> u64 {
     let mut bytes = 0_u64;
     let is_outermost = |root: &&Path| !root.ancestors().skip(1).any(|above| layer.region.contains(above));
     for root in layer.region.roots().filter(is_outermost) {

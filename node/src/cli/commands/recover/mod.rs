@@ -16,8 +16,8 @@ mod takeover;
 
 use std::collections::BTreeSet;
 
-use actors_client::{Client, UnfinishedRecovery};
-use control::escrow::EscrowConsent;
+use actors_client::{Client, SnapshotReader as _, UnfinishedRecovery};
+use control::{escrow::EscrowConsent, snapshots::Moment};
 use env::Env;
 use node_host::text::safe_path;
 use node_session::{
@@ -30,10 +30,10 @@ use node_session::{
         paths, patterns,
         value_parsers::{address_or_url, job_name},
     },
-    restore::{target, target::OverwriteMode},
-    selection::{CautionReporter, require_job},
+    restore::{other_jobs::RestoredPart, target, target::OverwriteMode},
+    selection::{CautionReporter, moment::TypedMoment, require_job},
     session::{ClientSession, client_env},
-    terminal::{json_help, output::CommandOutput},
+    terminal::{input, json_help, output::CommandOutput},
 };
 use protocol::{
     ids::SnapshotId,
@@ -48,7 +48,7 @@ use self::{
     destination::RecoveryDestination,
     files::{RecoveryRestore, RestoredSnapshot},
     job::StoredRecovery,
-    plan::{PlannedSnapshot, RecoveryLayer, RecoveryPlan},
+    plan::RecoveryPlan,
     resume::RecoveryProgress,
     secret::TakeoverSecret,
     takeover::{TakeoverOutcome, take_over},
@@ -69,6 +69,9 @@ use self::{
 /// Files keep their absolute paths below that directory, and the paths given with --first are restored before the rest.
 /// A job that has `wait_for`, or that the policy no longer has, is only listed unless you name it with --with-job.
 ///
+/// After ransomware, add --at last-good. If no hold has noticed the attack, give --at a time before it. While a hold is
+/// open, a terminal proposes the last good state unless you give --yes.
+///
 /// Unless you give --yes, the command asks before it takes over the client, and again after it has listed the snapshots
 /// that it will restore.
 ///
@@ -84,6 +87,7 @@ Examples:
     --to / --overwrite if-changed --exclude /etc --exclude /var \\
     --first /home/ann/thesis --yes
   nuthatch recover --token-file token --to /srv/back
+  nuthatch recover --token-file token --to /srv/back --at last-good
 
 If no orchestrator is left: nuthatch restore --kit-file - --from-storage"))]
 pub struct RecoverArgs {
@@ -101,6 +105,10 @@ pub struct RecoverArgs {
     /// locations, also on Windows.
     #[arg(long, value_name = "DEST")]
     to: Option<std::path::PathBuf>,
+    /// Restore the machine as it was at this time: 2026-01-31, "2026-01-31 14:30", yesterday, or 3d for three days ago.
+    /// `last-good` takes each job from before a loss that a hold has noticed.
+    #[arg(long, value_name = "TIME", value_parser = TypedMoment::parse)]
+    at: Option<TypedMoment>,
     /// Restore this absolute path of the old machine first. May be given several times.
     #[arg(long, value_name = "PATH", value_parser = paths::parser(), requires = "to")]
     first: Vec<PathBuf>,
@@ -133,7 +141,7 @@ pub struct RecoverArgs {
     owner: Option<MachineOwner>,
     /// End an unfinished recovery without restoring the remaining files. This needs no kit, and changes no restored
     /// file.
-    #[arg(long, conflicts_with_all = ["to", "token_file", "new_kit", "owner"])]
+    #[arg(long, conflicts_with_all = ["to", "at", "token_file", "new_kit", "owner"])]
     abandon: bool,
     /// Recover without asking.
     #[arg(long)]
@@ -141,6 +149,9 @@ pub struct RecoverArgs {
     /// Whether a terminal has asked for the token and the destination.
     #[arg(skip)]
     is_guided: bool,
+    /// The moment that --at meant when the command started.
+    #[arg(skip)]
+    moment: Option<Moment>,
     #[command(flatten)]
     data: DataArgs,
 }
@@ -151,7 +162,7 @@ enum RecoverReport {
     /// The preview of a recovery.
     Preview { name: String, client: String, snapshots: u64 },
     /// The preview of a repeated run, in which only the restore remains.
-    RestorePreview { planned: Vec<PlannedSnapshot> },
+    RestorePreview { planned: Vec<RestoredPart> },
     /// The result of `--abandon`, which says whether a recovery was unfinished.
     Abandoned { abandoned: bool },
     /// A recovery without `--to`.
@@ -162,7 +173,7 @@ enum RecoverReport {
         keys: NewKeysReport,
         first_seconds: Option<f64>,
         seconds: f64,
-        planned: Vec<PlannedSnapshot>,
+        planned: Vec<RestoredPart>,
         restored: Vec<RestoredSnapshot>,
     },
 }
@@ -174,6 +185,10 @@ pub async fn run(mut args: RecoverArgs, output: CommandOutput) -> Result<Command
     }
     let data = args.data.path()?;
     let asked_secret = Box::pin(guided::ask(&mut args, &data, output)).await?;
+    if args.at.is_some() && args.to.is_none() {
+        return Err(CliError::usage("--at chooses the files to restore: add --to DEST"));
+    }
+    args.moment = args.at.map(TypedMoment::resolve).transpose()?;
     let target = args.to.as_deref().map(paths::stored_local_path).transpose()?;
     if let Some(path) = args.first.iter().find(|path| !path.is_absolute()) {
         return Err(CliError::usage(format!(
@@ -262,18 +277,24 @@ async fn restore_last_state(
     for job in &args.with_jobs {
         require_job(client, Some(job)).await?;
     }
-    let mut plan = Box::pin(RecoveryPlan::of(client, unfinished.as_ref(), &args.with_jobs)).await?;
-    new_system::require_whole_system(args, &plan.layers)?;
-    let larger_snapshots = losses::show_cautions(client, &plan.layers, &reporter).await?;
+    let all = client.snapshots().await?;
+    let has_written = unfinished.as_ref().is_some_and(|recovery| !recovery.used.is_empty());
+    let may_propose = !has_written && (args.is_guided || !args.yes) && input::can_ask(output);
+    let moment = args.moment.or_else(|| may_propose.then(|| guided::propose_last_good(&all)).flatten());
+    reporter.set_moment(&all, moment.unwrap_or_default());
+    let mut stored_recovery = StoredRecovery::new(client, &all, unfinished, moment, env.clock.now())?;
+    let mut plan = Box::pin(RecoveryPlan::of(client, &stored_recovery.0, moment, &args.with_jobs)).await?;
+    new_system::require_whole_system(args, &plan.state.layers)?;
+    let larger_snapshots = losses::show_cautions(client, &plan.state.layers, &reporter).await?;
     for caution in plan.notes.iter().chain(&plan.unreadable) {
         reporter.show_worded(caution.clone());
     }
 
     let is_all_drives = args.to.as_deref().is_some_and(target::is_all_drives);
-    let destination = RecoveryDestination::new(target, is_all_drives, &plan.layers);
+    let destination = RecoveryDestination::new(target, is_all_drives, &plan.state.layers);
     let restored_before = skip_restored(env, args, &destination, &mut plan, output).await;
     if super::running_system::is_at_risk(target, args.overwrite, &args.exclude) {
-        super::running_system::warn(|file| plan.layers.iter().any(|layer| layer.region.contains(file)), output);
+        super::running_system::warn(|file| plan.state.layers.iter().any(|layer| layer.region.contains(file)), output);
     }
     if !confirm_restore(&plan, &destination, args, output) {
         if takeover == TakeoverOutcome::Done {
@@ -288,10 +309,9 @@ async fn restore_last_state(
     };
 
     let options = restore_options(args);
-    let mut stored_recovery = StoredRecovery::new(unfinished, &plan, env.clock.now());
     let mut files =
         Box::pin(RecoveryRestore::prepare(env, client, &plan, &destination, options, (output, &reporter))).await?;
-    stored_recovery.save(files.client(), &plan.layers).await;
+    stored_recovery.save(files.client(), &plan.state.layers).await;
     Box::pin(files.supersede_older_files(stored_recovery.used_snapshots())).await?;
     // The paths of --first are restored now, so the main pass leaves them out.
     let mut excluded = files.restore_first(&args.first).await?;
@@ -303,13 +323,13 @@ async fn restore_last_state(
 
     job::conclude(client, exit, output).await;
     if exit == CommandExit::Success && !plan.jobs_left_out.is_empty() {
-        let jobs = restored_before.into_iter().chain(plan.layers.iter().map(RecoveryLayer::job_name));
+        let jobs = restored_before.into_iter().chain(plan.state.layers.iter().map(plan::job_name));
         RecoveryProgress::save_restored(env, &destination, jobs).await;
     }
     new_system::install_keys(args, client, output)?;
 
     let caveat = missing_files_caveat(&larger_snapshots, &plan);
-    let planned = plan.layers.iter().map(RecoveryLayer::json).collect();
+    let planned = plan.state.layers.iter().map(RestoredPart::of).collect();
     output.result(
         RecoverReport::Restored { keys, first_seconds, seconds: seconds(), planned, restored },
         || match exit {
@@ -343,7 +363,7 @@ async fn skip_restored(
     if args.with_jobs.is_empty() || args.overwrite.is_some() {
         return BTreeSet::new();
     }
-    let skipped = RecoveryProgress::skip_restored(env, destination, &mut plan.layers).await;
+    let skipped = RecoveryProgress::skip_restored(env, destination, &mut plan.state.layers).await;
     for job in &skipped {
         output.note(&format!("The job {job} was restored by an earlier run, so its files stay as they are."));
     }
@@ -395,13 +415,14 @@ fn confirm_restore(
     output: CommandOutput,
 ) -> bool {
     if args.yes {
-        for layer in &plan.layers {
-            output.note(&format!("Restoring {}.", layer.text()));
+        for layer in &plan.state.layers {
+            output.note(&format!("Restoring {}.", plan::layer_text(layer)));
         }
     }
-    let mut would: Vec<String> = plan.layers.iter().map(|layer| format!("restore {}", layer.text())).collect();
+    let mut would: Vec<String> =
+        plan.state.layers.iter().map(|layer| format!("restore {}", plan::layer_text(layer))).collect();
     would.push(format!("write those files to {}{}", destination.text(), overwrite_phrase(args)));
-    let preview = RecoverReport::RestorePreview { planned: plan.layers.iter().map(RecoveryLayer::json).collect() };
+    let preview = RecoverReport::RestorePreview { planned: plan.state.layers.iter().map(RestoredPart::of).collect() };
     choose::confirm_or_preview(output, args.yes, &would, preview)
 }
 

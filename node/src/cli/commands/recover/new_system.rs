@@ -8,17 +8,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use actors_client::snapshots::StateLayer;
 use actors_client::{Client, ClientProfile};
 use node_host::{DataDir, os, text::safe_path};
 use node_session::{error::CliError, session::absolute_path, terminal::output::CommandOutput};
 
-use super::{RecoverArgs, plan::RecoveryLayer};
+use super::RecoverArgs;
 
 /// The data directory that the shipped units use, below the root directory.
 const DATA_DIR: &str = "var/lib/nuthatch";
 
 /// Fails if a new system is asked for, and the snapshots hold only a part of one.
-pub fn require_whole_system(args: &RecoverArgs, layers: &[RecoveryLayer]) -> Result<(), CliError> {
+pub fn require_whole_system(args: &RecoverArgs, layers: &[StateLayer]) -> Result<(), CliError> {
     let is_whole = layers.iter().flat_map(|layer| layer.region.roots()).any(|root| root.parent().is_none());
     let can_boot = is_whole && cfg!(target_os = "linux");
     if !args.new_system || can_boot {

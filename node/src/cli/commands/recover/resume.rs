@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use actors_client::snapshots::StateLayer;
 use actors_client::state::RECOVERY;
 use env::{Env, run_blocking};
 use node_host::{read_json_or_warn, text::safe_path};
@@ -14,7 +15,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{destination::RecoveryDestination, plan::RecoveryLayer};
+use super::{destination::RecoveryDestination, plan::job_name};
 
 /// The progress of a restore. Paths are stored as they are shown.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -49,18 +50,18 @@ impl RecoveryProgress {
     pub async fn skip_restored(
         env: &Env,
         destination: &RecoveryDestination,
-        layers: &mut Vec<RecoveryLayer>,
+        layers: &mut Vec<StateLayer>,
     ) -> BTreeSet<String> {
         let restored_jobs = Self::load(env, destination.text()).await.restored_jobs;
         let mut skipped = BTreeSet::new();
-        for layer in layers.iter().filter(|layer| restored_jobs.contains(&layer.job_name())) {
+        for layer in layers.iter().filter(|layer| restored_jobs.contains(&job_name(layer))) {
             let roots: Vec<PathBuf> = layer.region.roots().map(|root| destination.restored_path(root)).collect();
             let files = env.files.clone();
             if run_blocking(&*env.blocking, move || roots.iter().any(|root| files.stat(root).is_ok())).await {
-                skipped.insert(layer.job_name());
+                skipped.insert(job_name(layer));
             }
         }
-        layers.retain(|layer| !skipped.contains(&layer.job_name()));
+        layers.retain(|layer| !skipped.contains(&job_name(layer)));
         skipped
     }
 

@@ -1,6 +1,7 @@
 //! The first step of `recover`: previews the takeover of a client, and replaces its keys.
 
 use actors_client::{ClientProfile, ClientRecovery};
+use control::snapshots::Moment;
 use env::Env;
 use node_host::{
     human,
@@ -55,7 +56,12 @@ pub async fn take_over(
     }
     if let Some(typed) = args.to.as_deref() {
         would.push(format!(
-            "list the snapshots that make up its last state, and restore them to {}{}",
+            "list the snapshots that make up its {}, and restore them to {}{}",
+            match args.moment.unwrap_or_default() {
+                Moment::Now => "last state".to_owned(),
+                Moment::At(time) => format!("state at {}", human::time(time)),
+                Moment::LastGood => "last good state".to_owned(),
+            },
             safe_path(typed),
             overwrite_phrase(args)
         ));

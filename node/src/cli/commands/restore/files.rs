@@ -2,11 +2,8 @@
 
 use std::sync::Arc;
 
-use actors_client::{
-    ResourceLimits, RestoreRequest, SnapshotReader,
-    snapshots::{FolderParts, read_job_names},
-};
-use control::snapshots::{SnapshotCaution, SnapshotRef, newest_of_other_series};
+use actors_client::{ResourceLimits, RestoreRequest, SnapshotReader, snapshots::read_job_names};
+use control::snapshots::{Moment, SnapshotCaution, SnapshotRef, newest_of_other_series};
 use env::Env;
 use node_host::text::escape_controls;
 use node_session::{
@@ -15,7 +12,7 @@ use node_session::{
     render::run_result::stopped_error,
     restore::{
         delete::RestoreDeletion,
-        other_jobs::{self, RestoredPart},
+        other_jobs::{ResolvedFolders, RestoredPart},
         summary, target,
     },
     selection::unreadable_snapshot,
@@ -24,7 +21,7 @@ use node_session::{
         progress::{ProgressLabel, run_cancellable},
     },
 };
-use protocol::{ids::SnapshotId, path::Path};
+use protocol::path::Path;
 use repo::{
     CancellationToken, OverwritePolicy, RepoErrorKind, RestoreListener, RestoreOptions, RestoreOutcome,
     RestoreSelection, RunProgress,
@@ -32,9 +29,9 @@ use repo::{
 
 use super::{
     RestoreArgs,
-    notes::{note_absent_files, note_full_disk, warn_of_other_jobs, warn_of_running_system},
+    notes::{note_absent_files, note_full_disk, warn_of_emptied_folder, warn_of_other_jobs, warn_of_running_system},
     report::{RestoreCommandReport, print_planned, verdict_text},
-    selection::{below_start, find_parts_of_other_jobs, restores_other_jobs, select_snapshot},
+    selection::{below_start, select_folders},
 };
 
 /// The most snapshots of other source paths that a restore of `latest` mentions.
@@ -47,29 +44,24 @@ pub(super) async fn restore(
     target: &Path,
     output: CommandOutput,
 ) -> Result<CommandExit, CliError> {
-    let snapshot = select_snapshot(session, args, output).await?;
-    let id = snapshot.id;
-    let mut other_series = match args.source.snapshot {
-        SnapshotRef::Latest => newest_of_other_series(session.catalog.records().await?.to_vec(), &snapshot),
-        _ => Vec::new(),
-    };
-
-    let parts = Box::pin(find_parts_of_other_jobs(session, args, &snapshot)).await?;
-    let no_parts = FolderParts::default();
-    let added_parts = if restores_other_jobs(session, args) { &parts } else { &no_parts };
-    for part in added_parts.supplied() {
-        output.status(&other_jobs::supplied_note(part).text);
-        other_series.retain(|other| other.commit.series != part.snapshot.commit.series);
+    let resolved = select_folders(session, args, output).await?;
+    let snapshot = &resolved.snapshot;
+    let mut other_series = Vec::new();
+    if args.source.snapshot == SnapshotRef::Latest {
+        let records = session.catalog.records().await?;
+        let of_moment = session.catalog.filter().moment().snapshots(records.iter());
+        other_series = newest_of_other_series(of_moment.into_iter().cloned().collect(), snapshot);
     }
+    other_series.retain(|other| !resolved.mentions(other) && !other.looks_attacked());
     other_series.truncate(OTHERS_LISTED_MAX);
 
     let mut locked_reader = session.catalog.lock_reader().await?;
     let reader = &mut **locked_reader;
     let job_names = read_job_names(reader, &other_series).await;
-    warn_of_running_system(reader, args, &snapshot, target, output).await;
+    warn_of_running_system(reader, args, snapshot, target, output).await;
     // With --delete, the parent must not become the target, because the user has not named its other files.
     let target = if args.source.path.as_deref() == Some(target) && !args.delete {
-        target::original_directory(reader, &snapshot, target).await
+        target::original_directory(reader, snapshot, target).await
     } else {
         target
     };
@@ -83,16 +75,19 @@ pub(super) async fn restore(
         limits: ResourceLimits::default(),
     };
 
-    let deletion = if args.delete { Some(RestoreDeletion::plan(reader, &request, output).await?) } else { None };
-    let resume = resume_advice(id, args, added_parts);
-    let requests = added_parts.split_request(request);
+    let requests = resolved.state.split_request(request);
+    let deletion = if args.delete { Some(RestoreDeletion::plan(reader, &requests[0], output).await?) } else { None };
+    let resume = resume_advice(args, &resolved);
     let done = run_restore(session.env(), reader, args, requests, &resume, output).await;
     drop(locked_reader);
     // What --include has not found may be in another job.
     if done.is_err() && !args.include.is_empty() {
-        warn_of_other_jobs(session, args, &parts, target);
+        warn_of_other_jobs(session, args, &resolved, target);
     }
     let (mut outcome, seconds, progress) = done?;
+    if !args.include.is_empty() && outcome.is_empty() && outcome.directories == 0 && !resolved.state.parts.is_empty() {
+        return Err(CliError::not_found("nothing was restored: --include selects nothing in these snapshots"));
+    }
     // The user may want only the deletions.
     outcome.has_excluded &= !args.delete;
     let deletion = match deletion {
@@ -101,11 +96,11 @@ pub(super) async fn restore(
         None => None,
     };
 
-    let layers = added_parts.supplied().map(RestoredPart::of).collect();
+    let layers = resolved.state.parts.iter().map(RestoredPart::of).collect();
     let report = RestoreCommandReport {
         deletion: deletion.as_ref(),
         layers,
-        ..RestoreCommandReport::new(session, &snapshot, &outcome, seconds)
+        ..RestoreCommandReport::new(session, snapshot, &outcome, seconds)
     };
     let has_failed = report.failure.is_some();
     output.result(report, || {
@@ -123,17 +118,24 @@ pub(super) async fn restore(
         output.note(&format!("Warning: {}", escape_controls(&warning)));
     }
     summary::print_notes(&outcome, output);
+    if outcome.is_empty() && !has_failed && args.include.is_empty() {
+        Box::pin(warn_of_emptied_folder(session, &resolved, args.source.path.as_deref())).await;
+    }
     note_absent_files(&outcome, &other_series, &job_names, output);
-    let lacks_part = warn_of_other_jobs(session, args, &parts, target);
+    let lacks_part = warn_of_other_jobs(session, args, &resolved, target);
     let exit = summary::finish(&outcome, output);
     if outcome.no_space_problems > 0 {
         note_full_disk(outcome.no_space_problems, &resume, output);
     }
     let deletion_exit = deletion.map_or(CommandExit::Success, |deletion| deletion.finish(output));
     if args.delete && !args.yes {
-        // The advice names the id, because `latest` may be another snapshot by then.
-        output
-            .note(&format!("Nothing was changed. To restore and delete, name snapshot {} and add --yes.", id.short()));
+        // The advice names the id, because `latest` may be another snapshot by then. An id would not spare other jobs.
+        let step = if resolved.state.selected_region.is_some() {
+            "add --yes".to_owned()
+        } else {
+            format!("name snapshot {} and add --yes", snapshot.id.short())
+        };
+        output.note(&format!("Nothing was changed. To restore and delete, {step}."));
     }
     Ok(combined_exit(exit, deletion_exit, has_failed, lacks_part))
 }
@@ -197,15 +199,19 @@ async fn run_restore(
     Ok((outcome, (env.clock.monotonic() - started).as_secs_f64(), progress))
 }
 
-/// The steps that resume a restore. They name the id, because `latest` may be another snapshot by then.
-fn resume_advice(id: SnapshotId, args: &RestoreArgs, added_parts: &FolderParts) -> String {
+/// The step that resumes a restore. It fixes the snapshots, because `latest` may mean others by then.
+fn resume_advice(args: &RestoreArgs, resolved: &ResolvedFolders) -> String {
     // Another --overwrite than the user's would replace or keep the wrong files.
     let options = if args.overwrite.is_some() { "the same options" } else { "--overwrite if-changed" };
-    let mut advice = format!("restore {} again with {options}", id.short());
-    if added_parts.supplied().next().is_some() {
-        advice += ", and then repeat this command with --overwrite never for the files of the other jobs";
+    let parts = resolved.state.parts.iter().chain(&resolved.state.left_out);
+    let Some(newest_part) = parts.map(|part| part.record.taken_at()).max() else {
+        return format!("restore {} again with {options}", resolved.snapshot.id.short());
+    };
+    if resolved.state.moment != Moment::Now {
+        return format!("repeat this command with {options}");
     }
-    advice
+    let newest = newest_part.max(resolved.snapshot.taken_at());
+    format!("repeat this command with {options} and --at '{}'", newest.utc())
 }
 
 fn restore_options(args: &RestoreArgs, output: CommandOutput) -> RestoreOptions {

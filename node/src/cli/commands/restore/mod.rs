@@ -25,18 +25,21 @@ use protocol::path::{Path, PathBuf};
 
 use self::{
     report::{PlannedAction, RestoreCommandReport},
-    selection::select_snapshot,
+    selection::announce,
 };
 
 /// Restore a snapshot, or part of one.
 ///
 /// A whole snapshot is restored below DEST with its absolute paths. With SNAPSHOT:PATH, the contents of a directory go
-/// directly into DEST, and a file becomes DEST/NAME. If DEST is PATH, the file returns to its place. `latest:PATH` is
-/// the newest complete snapshot that contains PATH, and so is `latest` with --path. Without a path or --job, `latest` is
-/// that of the job `main`. A relative PATH starts at the current directory, and `~` is your home directory.
+/// directly into DEST, and a file becomes DEST/NAME. If DEST is PATH, the file returns to its place. A relative PATH
+/// starts at the current directory, and `~` is your home directory.
 ///
-/// What that snapshot leaves out of PATH comes from the other jobs that back it up. With --delete, or an --overwrite
-/// that replaces files, only the one snapshot is read.
+/// `latest:PATH`, and `latest` with --path, restore the newest files that any job has stored there, and `latest:/`
+/// restores the whole machine. Add --at for an earlier time. After ransomware, `latest --at last-good` restores the
+/// last good files of all jobs.
+///
+/// An id means one snapshot, and so does `latest` alone, which is that of the job `main`. With --job, --tag, --source
+/// or --delete, only one snapshot is read too. If other jobs hold more, a warning gives the command for it.
 ///
 /// If an earlier snapshot has much data that this one lacks, a warning names that snapshot. The exit code is 3 if
 /// `latest` had to pass over a snapshot that cannot be read, if another job's part of PATH was not restored, or if
@@ -111,6 +114,7 @@ Examples:
   nuthatch restore latest /tmp/photos --job photos
   nuthatch restore latest:/home/ann/letters /tmp/letters
   nuthatch restore latest:~/Documents /tmp/documents
+  nuthatch restore latest /tmp/good --at last-good
   nuthatch restore 3fa9:/dev/vg0/vm /dev/vg0/vm
   nuthatch restore 3fa9:/etc /etc --overwrite if-changed --dry-run
   nuthatch restore 3fa9:/srv/www /srv/www --overwrite if-changed --delete
@@ -194,7 +198,8 @@ async fn restore_device(
     device: &Path,
     output: CommandOutput,
 ) -> Result<CommandExit, CliError> {
-    let snapshot = select_snapshot(session, args, output).await?;
+    let snapshot = session.resolve(&args.source, &[]).await?;
+    announce(session, &snapshot, output).await?;
     let trusts_directories = args.trust_directories;
     let request = DeviceRequest { image, device, is_dry_run: args.dry_run, is_confirmed: args.yes, trusts_directories };
     let started = session.env().clock.monotonic();

@@ -1,19 +1,19 @@
 //! The warnings and notes around a restore: what it may overwrite, and which files it does not bring back.
 
-use actors_client::{SnapshotReader, snapshots::FolderParts};
-use control::snapshots::JobNames;
-use node_host::human;
+use actors_client::{SnapshotReader, snapshots::newest_with_files};
+use control::snapshots::{JobNames, in_time_order};
+use node_host::{human, text::path_word};
 use node_session::{
-    reader::ReaderSession, render::run_result::note_never_saved, restore::other_jobs, terminal::output::CommandOutput,
+    reader::ReaderSession,
+    render::run_result::note_never_saved,
+    restore::other_jobs::{self, ResolvedFolders},
+    selection::{CautionLevel, CautionWording},
+    terminal::output::CommandOutput,
 };
 use protocol::{path::Path, replicated::SnapshotRecord};
 use repo::RestoreOutcome;
 
-use super::{
-    RestoreArgs,
-    report::snapshot_label,
-    selection::{named_folders, restores_other_jobs},
-};
+use super::{RestoreArgs, report::snapshot_label};
 use crate::cli::commands::running_system;
 
 /// Warns if the running system's configuration is replaced without the user having selected it.
@@ -39,26 +39,45 @@ pub(super) async fn warn_of_running_system(
 pub(super) fn warn_of_other_jobs(
     session: &ReaderSession,
     args: &RestoreArgs,
-    parts: &FolderParts,
+    resolved: &ResolvedFolders,
     target: &Path,
 ) -> bool {
-    let has_added = restores_other_jobs(session, args);
     let start = args.source.path.as_deref();
-    let lacking = parts.found.iter().filter(|part| part.is_on_request || !has_added);
-    let mut warnings: Vec<_> =
-        lacking.map(|part| other_jobs::lacking_with_command(parts, part, start, target, args.overwrite)).collect();
-
-    let wants_whole = other_jobs::wants_whole_folders(&session.catalog, &args.source, &named_folders(args));
-    if wants_whole && let Some(error) = &parts.error {
-        warnings.push(other_jobs::unchecked_warning(error));
-    }
-    // Patterns may have ruled the part out.
-    let has_patterns = !args.include.is_empty() || !args.exclude.is_empty();
-    let lacks_part = wants_whole && !has_patterns && !warnings.is_empty();
-    for warning in warnings {
+    resolved.warn(session, start, &args.paths);
+    for (state, part) in resolved.left_out() {
+        let warning = other_jobs::lacking_with_command(state, part, start, target, args.overwrite, args.delete);
         session.cautions.show_worded(warning);
     }
-    lacks_part
+    // Patterns may have ruled out a part, but they say nothing about a snapshot that cannot be read.
+    let has_patterns = !args.include.is_empty() || !args.exclude.is_empty();
+    resolved.state.error.is_some() || !resolved.state.left_out.is_empty() && !has_patterns
+}
+
+/// Names the snapshot that still has files in the folders, after a restore that has written none.
+pub(super) async fn warn_of_emptied_folder(session: &ReaderSession, resolved: &ResolvedFolders, start: Option<&Path>) {
+    let Ok(records) = session.catalog.records().await else { return };
+    let Ok(mut reader) = session.catalog.lock_reader().await else { return };
+    let records = in_time_order(records.iter().filter(|record| !reader.has_clone() || reader.is_own_snapshot(record)));
+    let search = newest_with_files(&mut **reader, &records, &resolved.snapshot, &resolved.folders);
+    let Ok(Some(older)) = search.await else { return };
+    if session.cautions.larger_snapshots().contains(&older.id) {
+        return;
+    }
+
+    let id = older.id.short();
+    let address = start.map_or_else(|| id.to_string(), |start| format!("{id}:{}", path_word(start)));
+    let text = format!(
+        "Snapshot {} has no files there. The last one with files is {id} from {}. To get them, repeat this command \
+         with {address}.",
+        resolved.snapshot.id.short(),
+        human::time(older.taken_at())
+    );
+    session.cautions.show_worded(CautionWording {
+        kind: "emptied",
+        level: CautionLevel::Warning,
+        text,
+        alternative: None,
+    });
 }
 
 /// Says where to look for files that the user may expect and that this snapshot does not have.

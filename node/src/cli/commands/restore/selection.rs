@@ -1,11 +1,10 @@
-//! Selects what a restore reads: the snapshot, the paths in it, and the parts of them that other jobs back up.
+//! Selects what a restore reads: the snapshots, and the paths in them.
 
-use actors_client::snapshots::{FolderParts, read_job_names};
-use control::snapshots::SnapshotRef;
+use actors_client::snapshots::read_job_names;
 use node_session::{
     error::CliError,
     reader::ReaderSession,
-    restore::{other_jobs, target::OverwriteMode},
+    restore::other_jobs::{self, ResolvedFolders},
     terminal::output::CommandOutput,
 };
 use protocol::{
@@ -15,21 +14,43 @@ use protocol::{
 
 use super::{RestoreArgs, report::snapshot_label};
 
-/// Resolves the snapshot with the help of the `--path` values, and prints its id and time.
-pub(super) async fn select_snapshot(
+/// Resolves the address with the help of the `--path` values, and prints the snapshots that it means.
+pub(super) async fn select_folders(
     session: &ReaderSession,
     args: &RestoreArgs,
     output: CommandOutput,
-) -> Result<SnapshotRecord, CliError> {
-    let snapshot = session.resolve(&args.source, &absolute_paths(args)).await?;
+) -> Result<ResolvedFolders, CliError> {
+    let mut resolved = Box::pin(ResolvedFolders::of(session, &args.source, &absolute_paths(args))).await?;
+    // The snapshot's exclusions decide what is deleted, and they say nothing about the files of another job.
+    if args.delete {
+        resolved.state.leave_out_parts(&resolved.snapshot);
+    }
 
-    let names = read_job_names(&mut **session.catalog.lock_reader().await?, std::slice::from_ref(&snapshot)).await;
-    output.status(&format!("Snapshot {}", snapshot_label(&snapshot, &names)));
+    announce(session, &resolved.snapshot, output).await?;
+    for part in &resolved.state.parts {
+        output.status(&other_jobs::supplied_note(part).text);
+        warn_of_failed_dumps(session, &part.record).await?;
+    }
+    Ok(resolved)
+}
+
+/// Prints the id and the time of the selected snapshot.
+pub(super) async fn announce(
+    session: &ReaderSession,
+    snapshot: &SnapshotRecord,
+    output: CommandOutput,
+) -> Result<(), CliError> {
+    let names = read_job_names(&mut **session.catalog.lock_reader().await?, std::slice::from_ref(snapshot)).await;
+    output.status(&format!("Snapshot {}", snapshot_label(snapshot, &names)));
+    warn_of_failed_dumps(session, snapshot).await
+}
+
+async fn warn_of_failed_dumps(session: &ReaderSession, snapshot: &SnapshotRecord) -> Result<(), CliError> {
     // The restore itself reports a manifest that cannot be read.
-    if let Ok(contents) = session.catalog.lock_reader().await?.show(&snapshot).await {
+    if let Ok(contents) = session.catalog.lock_reader().await?.show(snapshot).await {
         session.cautions.show_failed_dumps(&contents);
     }
-    Ok(snapshot)
+    Ok(())
 }
 
 /// The values of --path as absolute paths in the snapshot.
@@ -41,36 +62,4 @@ fn absolute_paths(args: &RestoreArgs) -> Vec<PathBuf> {
 /// A value of --path, relative to the snapshot's root or to the path after the colon.
 pub(super) fn below_start(path: &Path) -> &Path {
     path.strip_prefix("/").unwrap_or(path)
-}
-
-/// The paths that the user has named, as absolute paths in the snapshot.
-pub(super) fn named_folders(args: &RestoreArgs) -> Vec<PathBuf> {
-    if args.paths.is_empty() { Vec::from_iter(args.source.path.clone()) } else { absolute_paths(args) }
-}
-
-/// Finds what other jobs hold of the named folders, or else of the snapshot's sources. An id means one snapshot.
-pub(super) async fn find_parts_of_other_jobs(
-    session: &ReaderSession,
-    args: &RestoreArgs,
-    snapshot: &SnapshotRecord,
-) -> Result<FolderParts, CliError> {
-    if matches!(args.source.snapshot, SnapshotRef::IdPrefix(_)) {
-        return Ok(FolderParts::default());
-    }
-    let named = named_folders(args);
-    let is_bare = named.is_empty();
-    let folders = if is_bare { vec!["/".into()] } else { named };
-    Ok(other_jobs::find(&session.catalog, snapshot, &folders, is_bare).await?)
-}
-
-/// Whether the parts of other jobs are restored too.
-pub(super) fn restores_other_jobs(session: &ReaderSession, args: &RestoreArgs) -> bool {
-    other_jobs::wants_whole_folders(&session.catalog, &args.source, &named_folders(args)) && allows_other_jobs(args)
-}
-
-/// Whether the options allow the parts of other jobs. They never replace live files, such as a database that `main`
-/// leaves to its own job. An --include would have to match in each snapshot.
-pub(super) fn allows_other_jobs(args: &RestoreArgs) -> bool {
-    let keeps_files = !args.delete && args.overwrite.is_none_or(|mode| mode == OverwriteMode::Never);
-    keeps_files && args.include.is_empty()
 }

@@ -37,24 +37,6 @@ fn a_device_takes_only_one_whole_image() {
 }
 
 #[test]
-fn other_jobs_supply_files_only_to_a_restore_that_replaces_and_deletes_nothing() {
-    for (options, is_allowed) in [
-        ("", true),
-        ("--overwrite never", true),
-        ("--exclude a", true),
-        ("--overwrite always", false),
-        ("--overwrite if-changed", false),
-        ("--overwrite if-newer", false),
-        ("--delete", false),
-        ("--delete --overwrite never", false),
-        ("--include a", false),
-    ] {
-        let args = parse(&format!("latest:/srv /target {options}"));
-        assert_eq!(selection::allows_other_jobs(&args), is_allowed, "{options}");
-    }
-}
-
-#[test]
 fn a_restore_succeeds_only_if_each_of_its_steps_has() {
     use CommandExit::{Failed, FileErrors, Success};
     for (restore, deletion, has_failed, lacks_part, expected) in [

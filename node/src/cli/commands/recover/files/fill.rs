@@ -17,7 +17,7 @@ impl RecoveryRestore<'_> {
         restored_first: &[PathBuf],
         stored_recovery: &mut StoredRecovery,
     ) -> Result<Vec<RestoredSnapshot>, CliError> {
-        let fillers = match Box::pin(self.plan.layers_to_fill(self.client, &damaged.layer)).await {
+        let fillers = match Box::pin(self.plan.state.layers_to_fill(self.client, &damaged.layer)).await {
             Ok(fillers) => fillers,
             // The step has already reported the damage.
             Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => Vec::new(),

@@ -7,6 +7,7 @@ mod supersede;
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use actors_client::snapshots::StateLayer;
 use actors_client::{Client, ResourceLimits, RestoreRequest, SnapshotReader as _};
 use env::{Env, run_blocking};
 use node_host::{
@@ -38,7 +39,7 @@ use super::{
     cautions,
     destination::{RecoveryDestination, RestoreRoute},
     job::StoredRecovery,
-    plan::{RecoveryLayer, RecoveryPlan},
+    plan::RecoveryPlan,
     resume::RecoveryProgress,
 };
 
@@ -52,7 +53,7 @@ pub struct RestoredSnapshot {
 
 /// One step of the restore: a layer, on one of its routes.
 struct RecoveryStep {
-    layer: RecoveryLayer,
+    layer: StateLayer,
     route: RestoreRoute,
 }
 
@@ -111,7 +112,7 @@ impl<'a> RecoveryRestore<'a> {
             keeps_only_edits: false,
             has_older_files: false,
         };
-        for layer in &plan.layers {
+        for layer in &plan.state.layers {
             for route in destination.routes(&layer.region) {
                 files.add_step(RecoveryStep { layer: layer.clone(), route }).await;
             }

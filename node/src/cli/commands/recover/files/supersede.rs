@@ -23,9 +23,9 @@ impl RecoveryRestore<'_> {
             return Ok(());
         }
         let plan = self.plan;
-        let mut is_settled = used.iter().all(|id| plan.can_read(id));
+        let mut is_settled = used.iter().all(|id| plan.state.can_read(id));
         for step in self.steps.clone() {
-            for older in plan.older_than(&step.layer).filter(|record| used.contains(&record.id)) {
+            for older in plan.state.older_than(&step.layer).filter(|record| used.contains(&record.id)) {
                 is_settled &= Box::pin(self.supersede_one(older, &step)).await?;
             }
         }

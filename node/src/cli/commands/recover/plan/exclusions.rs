@@ -2,18 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use actors_client::snapshots::StateLayer;
 use control::snapshots::is_same_job;
 use protocol::{path::Path, replicated::SnapshotRecord};
 
-use super::{LISTED_MAX, RecoveryLayer, RecoveryPlan};
+use super::{LISTED_MAX, RecoveryPlan};
 use crate::cli::commands::recover::cautions;
 
 impl RecoveryPlan {
     /// Names the exclusions of each layer, with the newest older snapshot that was made without them.
-    pub(super) fn note_exclusions(&mut self, left_out: &[RecoveryLayer]) {
+    pub(super) fn note_exclusions(&mut self, left_out: &[StateLayer]) {
         let mut noted = BTreeSet::new();
         let mut notes = Vec::new();
-        for layer in &self.layers {
+        for layer in &self.state.layers {
             for (older, mut rules) in self.new_exclusions_of(layer, left_out) {
                 rules.retain(|rule| noted.insert((older.id, *rule)));
                 rules.truncate(LISTED_MAX);
@@ -26,13 +27,9 @@ impl RecoveryPlan {
     }
 
     /// The older snapshots that may have files which `layer` excludes, each with the rules that it is the last to lack.
-    fn new_exclusions_of(
-        &self,
-        layer: &RecoveryLayer,
-        left_out: &[RecoveryLayer],
-    ) -> Vec<(&SnapshotRecord, Vec<&str>)> {
+    fn new_exclusions_of(&self, layer: &StateLayer, left_out: &[StateLayer]) -> Vec<(&SnapshotRecord, Vec<&str>)> {
         // The records are newest first, so those after the layer are older.
-        let all = self.records.iter().zip(&self.snapshots);
+        let all = self.state.records.iter().zip(&self.state.snapshots);
         let mut from_layer = all.skip_while(|(record, _)| record.id != layer.record.id);
         let Some((_, own)) = from_layer.next() else { return Vec::new() };
         if own.manifest.stats.excluded == 0 {
@@ -48,7 +45,7 @@ impl RecoveryPlan {
         let mut less_excluding = Vec::new();
         for (record, older) in from_layer {
             let shares_paths = repo::sources(older).any(|source| layer.region.overlaps(&source));
-            if !shares_paths || self.job_choice.reason_to_leave_out(record).is_some() {
+            if !shares_paths || self.state.job_choice.reason_to_leave_out(record).is_some() {
                 continue;
             }
 
@@ -64,7 +61,7 @@ impl RecoveryPlan {
                     pending.push((directory, rule));
                 }
             }
-            let has_supplied = self.current_snapshots.contains(&record.id) && !is_same_job(record, &layer.record);
+            let has_supplied = self.state.current_snapshots.contains(&record.id) && !is_same_job(record, &layer.record);
             if !rules.is_empty() && !has_supplied {
                 less_excluding.push((record, rules));
             }
@@ -73,9 +70,9 @@ impl RecoveryPlan {
     }
 
     /// Whether another snapshot supplies a path, or has it for a job that is left out and has its own note.
-    fn is_in_other_layer(&self, layer: &RecoveryLayer, left_out: &[RecoveryLayer], path: &Path) -> bool {
+    fn is_in_other_layer(&self, layer: &StateLayer, left_out: &[StateLayer], path: &Path) -> bool {
         let job = layer.record.commit.series.job();
-        let mut others = self.layers.iter().chain(left_out).filter(|other| other.record.id != layer.record.id);
+        let mut others = self.state.layers.iter().chain(left_out).filter(|other| other.record.id != layer.record.id);
         others.any(|other| {
             let is_of_other_job = other.record.commit.series.job() != job;
             if is_of_other_job { other.region.overlaps(path) } else { other.region.contains(path) }

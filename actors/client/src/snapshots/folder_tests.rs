@@ -21,12 +21,11 @@ async fn three_jobs() -> History {
     history
 }
 
-async fn search(history: &mut History, is_within_sources: bool) -> FolderParts {
+async fn search(history: &mut History, reach: FolderReach) -> FolderState {
     let records = history.listed.clone();
     let folders = ["/home".into()];
-    FolderPartSearch { records: &records, until: None, selected: &records[2], folders: &folders, is_within_sources }
-        .run(history)
-        .await
+    let filter = &SnapshotFilter::default();
+    FolderSearch { records: &records, filter, selected: &records[2], folders: &folders, reach }.run(history).await
 }
 
 fn request(snapshot: &SnapshotRecord, path: &str, target: &str) -> RestoreRequest {
@@ -40,20 +39,20 @@ fn request(snapshot: &SnapshotRecord, path: &str, target: &str) -> RestoreReques
 }
 
 #[tokio::test]
-async fn other_jobs_supply_their_parts_and_never_overwrite() {
+async fn other_jobs_supply_their_parts_under_the_same_overwrite_policy() {
     let mut history = Box::pin(three_jobs()).await;
-    let parts = search(&mut history, false).await;
+    let parts = search(&mut history, FolderReach::Latest).await;
     assert!(parts.is_complete());
     let mut first = request(&history.listed[2], "/home", "/out");
     first.options.overwrite = OverwritePolicy::Always;
     let requests = parts.split_request(first);
     let overwrites: Vec<_> = requests.iter().map(|request| request.options.overwrite).collect();
-    assert_eq!(overwrites, [OverwritePolicy::Always, OverwritePolicy::Never, OverwritePolicy::Never]);
+    assert_eq!(overwrites, [OverwritePolicy::Always; 3]);
     assert_eq!(history.restore_all(requests, Arc::default(), CancellationToken::new()).await.unwrap().files, 3);
 
-    assert!(search(&mut history, true).await.found.is_empty());
+    assert!(search(&mut history, FolderReach::Completed).await.parts.is_empty());
     history.listed[1].commit.complete = false;
-    assert_eq!(search(&mut history, false).await.found.len(), 1);
+    assert_eq!(search(&mut history, FolderReach::Latest).await.parts.len(), 1);
 }
 
 #[tokio::test]
@@ -62,16 +61,16 @@ async fn folder_is_incomplete_if_any_part_is_left_out() {
     let waiting = [&POLICY[..], &["wait_for@music=/home/music"][..]].concat();
     for policy in [&waiting[..], &POLICY[..2]] {
         history.policy = Some(layers(policy));
-        let parts = search(&mut history, false).await;
-        assert_eq!((parts.found.len(), parts.supplied().count(), parts.is_complete()), (2, 1, false), "{policy:?}");
+        let parts = search(&mut history, FolderReach::Latest).await;
+        assert_eq!((parts.left_out.len(), parts.parts.len(), parts.is_complete()), (1, 1, false), "{policy:?}");
     }
 
     history.policy = Some(layers(&POLICY));
     history.lose_manifest(&history.listed[1]);
-    let parts = search(&mut history, false).await;
-    assert_eq!((parts.supplied().count(), parts.is_complete()), (1, false));
+    let parts = search(&mut history, FolderReach::Latest).await;
+    assert_eq!((parts.parts.len(), parts.is_complete()), (1, false));
     history.lose_manifest(&history.listed[2]);
-    assert!(!search(&mut history, false).await.is_complete());
+    assert!(!search(&mut history, FolderReach::Latest).await.is_complete());
 }
 
 #[tokio::test]
@@ -90,24 +89,4 @@ async fn restore_of_several_snapshots_fails_if_any_one_does() {
     catalog.restore(requests(["/gone", "/home"], "c"), Arc::default(), cancel()).await.unwrap_err();
     catalog.restore(requests(["/home", "/gone"], "d"), Arc::default(), cancel()).await.unwrap_err();
     assert_eq!(catalog.restore(requests(["/home", "/home"], "e"), Arc::default(), cancel()).await.unwrap().files, 2);
-}
-
-#[tokio::test]
-async fn current_snapshots_end_at_the_newest_backup_of_each_job_in_the_policy() {
-    let mut history = History::with_files(&["/a/file"]);
-    let mut newest_first = Vec::new();
-    let mut expected = BTreeSet::new();
-    for (number, job, is_of_policy, is_current) in [
-        (1, "main", false, false),
-        (2, "music", true, true),
-        (3, "main", true, true),
-        (4, "main", false, false),
-        (4, "main", false, true),
-        (5, "removed", true, false),
-    ] {
-        let record = history.back_up_in(series(number, job), is_of_policy, &["/a"]).await;
-        newest_first.insert(0, history.show(&record).await.unwrap());
-        expected.extend(is_current.then_some(record.id));
-    }
-    assert_eq!(current_snapshots(&newest_first, Some(&layers(&POLICY))), expected);
 }

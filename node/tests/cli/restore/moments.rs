@@ -1,0 +1,125 @@
+//! Tests of restoring a machine with two jobs at an earlier moment, and of a folder that was emptied.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::overlapping_jobs::follow;
+use crate::{
+    emergencies::{lost_machine::recover, recovery_kits::keep},
+    support::{
+        agent::eventually,
+        fleet::{Fleet, put},
+        trees::{assert_same_content, copy_tree, files_below, noise, put_noise, restored_path},
+    },
+};
+
+fn kinds(done: &Value) -> Vec<&str> {
+    done["cautions"].as_array().unwrap().iter().map(|caution| caution["kind"].as_str().unwrap()).collect()
+}
+
+fn back_up(fleet: &Fleet, job: &str) -> String {
+    fleet.client("a", &["backup", "--job", job]).well()["snapshot"].as_str().unwrap().to_owned()
+}
+
+/// The job `shop` has a folder that `main` excludes.
+fn machine_with_shop() -> Fleet {
+    let fleet = Fleet::ready().with_source(&["schedule=manual", "keep_last=9"]);
+    let shop = fleet.file("source/shop");
+    fleet.set("cluster", &["--job", "shop", &format!("sources={shop}")]);
+    fleet.set("cluster", &["--job", "main", &format!("exclude+={shop}")]);
+    fleet.enroll("a", &fleet.token(&[])).well();
+    fleet
+}
+
+#[test]
+fn last_good_state_has_the_files_of_every_job() {
+    let fleet = machine_with_shop();
+    let kit = keep(&fleet, "a", "kit");
+    for name in (0..40).flat_map(|number| ["documents", "shop"].map(|folder| format!("source/{folder}/{number}.txt"))) {
+        put(&fleet.path(&name), &data_encoding::BASE32.encode(&noise(&name, 6000)));
+    }
+    let mut good = String::new();
+    for day in ["1", "2", "3"] {
+        put(&fleet.path("source/shop/today"), day);
+        good = back_up(&fleet, "main");
+        back_up(&fleet, "shop");
+    }
+    copy_tree(&fleet.path("source"), &fleet.path("good"));
+    let restore = |more: &[&str]| fleet.client("a", &[&["restore"], more].concat());
+    assert_eq!(kinds(&restore(&["latest", &fleet.file("early"), "--at", "last-good"]).well()), ["no_hold"]);
+
+    for file in files_below(&fleet.path("source")) {
+        put_noise(&file, file.to_str().unwrap(), 9700);
+    }
+    back_up(&fleet, "main");
+    back_up(&fleet, "shop");
+    let listed = || fleet.client("a", &["snapshots"]).well()["snapshots"].as_array().unwrap().clone();
+    eventually(listed, |all| all.iter().filter(|snapshot| snapshot["held"] == true).count() == 2);
+    let assert_good = |copy: &str| {
+        assert_same_content(&fleet.path("good"), &restored_path(&fleet.path("source"), &fleet.path(copy)));
+    };
+
+    let by_id = restore(&[&good, &fleet.file("one")]).well();
+    assert_eq!(kinds(&by_id), ["part_in_other_job"]);
+    follow(&fleet, by_id["cautions"][0]["message"].as_str().unwrap(), "all");
+    assert_good("all");
+    let storage = ["--from-storage", &fleet.file("storage"), "--at", "last-good"];
+    restore(&[&["latest", &fleet.file("blind")], &storage[..]].concat()).fails(2, "usage", &["only the orchestrators"]);
+
+    // A script gets the newest state, and a caution that leads to the good one.
+    let newest = recover(&fleet, "new", &kit, &["--to", &fleet.file("newest"), "--yes"]).well();
+    assert_eq!(kinds(&newest), ["held", "held"]);
+    follow(&fleet, newest["cautions"][0]["message"].as_str().unwrap(), "advised");
+    assert_good("advised");
+
+    // A link in place of a directory keeps the first run from finishing.
+    let shop = restored_path(&fleet.path("source/shop"), &fleet.path("back"));
+    fs::create_dir_all(shop.parent().unwrap()).unwrap();
+    std::os::unix::fs::symlink("elsewhere", &shop).unwrap();
+    let back = ["--to", &fleet.file("back"), "--overwrite", "if-changed", "--yes"];
+    let recover_at = |at: &[&str]| recover(&fleet, "new", &kit, &[&back, at].concat());
+    assert_eq!(recover_at(&["--at", "last-good"]).code, 3);
+    fs::remove_file(&shop).unwrap();
+    recover_at(&["--at", "0s"]).fails(1, "invalid", &["another moment"]);
+    assert_eq!(kinds(&recover_at(&["--at", "last-good"]).well()), [""; 0]);
+    assert_good("back");
+    recover_at(&["--at", "2001-01-01"]).fails(1, "not_found", &["no snapshot from that moment"]);
+}
+
+#[test]
+#[ignore = "variation"]
+fn restore_says_what_its_moment_lacks() {
+    let fleet = machine_with_shop();
+    for name in ["source/music/song", "source/shop/orders", "source/letter"] {
+        put(&fleet.path(name), name);
+    }
+    let with_music = back_up(&fleet, "main");
+    fs::remove_file(fleet.path("source/music/song")).unwrap();
+    back_up(&fleet, "main");
+    back_up(&fleet, "main");
+    back_up(&fleet, "shop");
+    let restore = |snapshot: &str, folder: &str, to: &str| {
+        fleet.client("a", &["restore", &format!("{snapshot}:{}", fleet.file(folder)), &fleet.file(to)]).well()
+    };
+
+    let emptied = restore("latest", "source/music", "music");
+    assert_eq!((kinds(&emptied), &emptied["files"]), (vec!["emptied"], &json!(0)));
+    assert!(emptied["cautions"][0]["message"].as_str().unwrap().contains(&format!("with {}:", &with_music[..8])));
+    assert_eq!(restore(&with_music, "source/music", "music")["files"], 1);
+
+    assert_eq!(kinds(&restore("latest~1", "source", "before")), ["job_absent"]);
+
+    // A deleted folder has the state in which any job last saw it.
+    fs::remove_dir(fleet.path("source/music")).unwrap();
+    put(&fleet.path("source/work/draft/one"), "old");
+    back_up(&fleet, "main");
+    put(&fleet.path("source/work/draft/one"), "new");
+    fleet.client("a", &["backup", &fleet.file("source/work/draft")]).well();
+    fs::remove_dir_all(fleet.path("source/work")).unwrap();
+    fleet.set("cluster", &["--job", "all", &format!("sources={}", fleet.file("source"))]);
+    back_up(&fleet, "main");
+    back_up(&fleet, "all");
+    restore("latest", "source/work", "work");
+    assert_eq!(fs::read_to_string(fleet.path("work/draft/one")).unwrap(), "new");
+}
