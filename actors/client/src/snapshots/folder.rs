@@ -275,6 +275,12 @@ impl FolderState {
         let is_in_other_part = self.parts.iter().any(|part| part.region.contains(accounts));
         let first = if is_in_other_part { accounts } else { start.as_path() };
         requests.sort_by_key(|request| lacks(request, first));
+        // The target is empty only for the first.
+        for request in
+            requests.iter_mut().skip(1).filter(|request| request.options.overwrite == OverwritePolicy::Refuse)
+        {
+            request.options.overwrite = OverwritePolicy::Never;
+        }
         requests
     }
 }

@@ -213,7 +213,7 @@ pub fn lacking_with_command(
     part: &StateLayer,
     start: Option<&Path>,
     target: &Path,
-    overwrite: Option<OverwriteMode>,
+    overwrite: OverwriteMode,
     deletes: bool,
 ) -> CautionWording {
     let id = part.record.id.short();
@@ -231,13 +231,13 @@ pub fn lacking_with_command(
         }
         None => {
             let caveat = " That also brings back the files that were deleted since that snapshot.";
-            (parts.folders_of(part, start), Some(OverwriteMode::Never), caveat)
+            (parts.folders_of(part, start), OverwriteMode::Never, caveat)
         }
     };
     for path in &paths {
         restore = restore.words("--path").arg(ShellWord::path(path));
     }
-    if let Some(mode) = overwrite.and_then(|mode| mode.to_possible_value()) {
+    if let Some(mode) = overwrite.to_possible_value() {
         restore = restore.words("--overwrite").arg(mode.get_name());
     }
 

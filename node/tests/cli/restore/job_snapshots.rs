@@ -75,7 +75,7 @@ fn snapshots_are_chosen_and_listed_by_job(fleet: &Fleet, [main, old, usb, wiki, 
     assert_eq!((snapshot, values(&cautions, "kind")), (json!(main), json!(["part_in_other_job"])));
     assert_eq!(planned(&["--path", &fleet.file("source/note")]), (json!(main), json!([])));
 
-    // `main` has only a part of this folder. It has the letters of `old` too, so they are not missing.
+    // `main` has only a part of this folder. The removed job `old` has newer letters, too.
     let folder = format!("latest:{}", fleet.file(""));
     let partly = fleet.client("a", &["restore", &folder, &fleet.file("parts")]);
     assert_eq!((partly.code, &partly.json()["snapshot"]), (3, &json!(main)), "{partly:?}");
@@ -83,10 +83,14 @@ fn snapshots_are_chosen_and_listed_by_job(fleet: &Fleet, [main, old, usb, wiki, 
     assert_eq!(values(&cautions, "kind"), json!(["part_in_other_job", "part_in_other_job"]));
     for (position, (id, name)) in [(usb, "usb"), (old, "attic")].into_iter().enumerate() {
         let message = cautions[position]["message"].as_str().unwrap();
-        assert!(message.contains(&id[..8]) && !message.contains("letters"), "{message}");
+        assert!(message.contains(&id[..8]), "{message}");
         let unquoted = message.split('`').nth(1).unwrap().replace('\'', "");
         let advised = split_line(&unquoted);
-        let arguments: Vec<&str> = advised.into_iter().skip_while(|word| *word != "restore").take(5).collect();
+        let arguments: Vec<&str> = advised
+            .into_iter()
+            .skip_while(|word| *word != "restore")
+            .take_while(|word| *word != "--data-dir")
+            .collect();
         fleet.client("a", &arguments).well();
         assert_eq!(fs::read_to_string(fleet.path("parts").join(name).join("file")).unwrap(), name);
     }

@@ -9,7 +9,8 @@ use crate::{
     emergencies::{lost_machine::recover, recovery_kits::keep},
     support::{
         agent::eventually,
-        fleet::{Fleet, put},
+        fleet::{Fleet, nuthatch, put, run},
+        host::isolated,
         trees::{assert_same_content, copy_tree, files_below, noise, put_noise, restored_path},
     },
 };
@@ -33,6 +34,7 @@ fn machine_with_shop() -> Fleet {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn last_good_state_has_the_files_of_every_job() {
     let fleet = machine_with_shop();
     let kit = keep(&fleet, "a", "kit");
@@ -70,8 +72,21 @@ fn last_good_state_has_the_files_of_every_job() {
     // A script gets the newest state, and a caution that leads to the good one.
     let newest = recover(&fleet, "new", &kit, &["--to", &fleet.file("newest"), "--yes"]).well();
     assert_eq!(kinds(&newest), ["held", "held"]);
-    follow(&fleet, newest["cautions"][0]["message"].as_str().unwrap(), "advised");
+    let mut notes = newest["notes"].as_array().unwrap().iter().filter_map(Value::as_str);
+    follow(&fleet, notes.find(|note| note.contains("To get its files")).unwrap(), "advised");
     assert_good("advised");
+
+    let mut terminal = isolated("script");
+    let line = r#"exec "$PROGRAM" recover --orchestrator "$ADDRESS" --kit-file kit --data-dir new --to asked"#;
+    terminal.args(["--quiet", "--return", "--command", line, "/dev/null"]).current_dir(fleet.path(""));
+    terminal
+        .env("PROGRAM", nuthatch().get_program())
+        .env("SHELL", "/bin/sh")
+        .env("ADDRESS", &fleet.orchestrator.said[0]);
+    put(&fleet.path("answers"), "y\ny\n");
+    let asked = run(terminal.stdin(fs::File::open(fleet.path("answers")).unwrap()));
+    assert!(asked.code == 0 && asked.stdout.contains("Restore the last good state"), "{asked:?}");
+    assert_good("asked");
 
     // A link in place of a directory keeps the first run from finishing.
     let shop = restored_path(&fleet.path("source/shop"), &fleet.path("back"));

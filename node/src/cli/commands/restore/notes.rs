@@ -6,7 +6,10 @@ use node_host::{human, text::path_word};
 use node_session::{
     reader::ReaderSession,
     render::run_result::note_never_saved,
-    restore::other_jobs::{self, ResolvedFolders},
+    restore::{
+        other_jobs::{self, ResolvedFolders},
+        target::OverwriteMode,
+    },
     selection::{CautionLevel, CautionWording},
     terminal::output::CommandOutput,
 };
@@ -44,8 +47,10 @@ pub(super) fn warn_of_other_jobs(
 ) -> bool {
     let start = args.source.path.as_deref();
     resolved.warn(session, start, &args.paths);
+    // This restore may have written an older version of a part.
+    let overwrite = args.overwrite.unwrap_or(OverwriteMode::IfNewer);
     for (state, part) in resolved.left_out() {
-        let warning = other_jobs::lacking_with_command(state, part, start, target, args.overwrite, args.delete);
+        let warning = other_jobs::lacking_with_command(state, part, start, target, overwrite, args.delete);
         session.cautions.show_worded(warning);
     }
     // Patterns may have ruled out a part, but they say nothing about a snapshot that cannot be read.
