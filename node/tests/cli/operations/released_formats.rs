@@ -29,6 +29,7 @@ const HOST_0_3_0: &str = "127.78.0.2";
 const HOST_0_4_0: &str = "127.78.0.3";
 const HOST_0_5_0: &str = "127.78.0.4";
 const HOST_0_6_0: &str = "127.78.0.5";
+const HOST_0_7_0: &str = "127.78.0.6";
 
 /// An unpacked sample.
 struct Sample {
@@ -182,7 +183,7 @@ fn every_sample_restores_its_extended_attributes() {
     }
 
     // The second snapshot has all attributes of the first, on both changed and unchanged files.
-    for name in ["format-2", "release-0.3.0", "release-0.4.0", "release-0.5.0", "release-0.6.0"] {
+    for name in ["format-2", "release-0.3.0", "release-0.4.0", "release-0.5.0", "release-0.6.0", "release-0.7.0"] {
         let sample = Sample::named(name).with_xattrs();
         let id = sample.snapshots[1]["id"].as_str().unwrap();
         sample.run(&format!("restore {id} restored --from-storage storage --kit-file kit")).well();
@@ -264,8 +265,26 @@ fn release_0_6_0_restores_the_originals_and_the_replacements_of_its_rewritten_jo
     assert_eq!(listed["snapshots"].as_array().unwrap().len(), 4, "{listed}");
 }
 
+#[test]
+fn release_0_7_0_restores_only_the_replacements_of_its_erased_job() {
+    let sample = Sample::named("release-0.7.0");
+    assert_kit_restores_from_storage_and_copy(&sample);
+
+    let ids: Value = serde_json::from_slice(&fs::read(sample.file("erased.json")).unwrap()).unwrap();
+    for (number, (storage, version)) in [("storage", "first"), ("copy", "second")].into_iter().enumerate() {
+        let restore =
+            |id: &str| sample.run(&format!("restore {id}:/srv/docs {id} --from-storage {storage} --kit-file kit"));
+        let replacement = ids["replacements"][number].as_str().unwrap();
+        restore(replacement).well();
+        let restored = sample.dir.path().join(replacement);
+        assert_eq!(fs::read_to_string(restored.join("diary")).unwrap(), format!("The {version} version.\n"));
+        assert!(!restored.join("secret").exists());
+        assert_ne!(restore(ids["originals"][number].as_str().unwrap()).code, 0);
+    }
+}
+
 fn assert_kit_restores_from_storage_and_copy(sample: &Sample) {
-    let parts = [("snapshots.json", 4), ("kept.json", 2), ("rewritten.json", 4)];
+    let parts = [("snapshots.json", 4), ("kept.json", 2), ("rewritten.json", 4), ("erased.json", 2)];
     let present = parts.iter().filter(|(name, _)| sample.dir.path().join(name).exists());
     let count: usize = present.map(|(_, snapshots)| snapshots).sum();
     for (number, storage) in ["storage", "copy"].into_iter().enumerate() {
@@ -310,6 +329,21 @@ fn release_0_6_0_is_recovered_and_pruned_and_finishes_its_erasure() {
         let options = format!("--from-storage {storage} --kit-file kit");
         sample.run(&format!("restore {} erased-{number} {options}", id("replacements", number))).well();
         assert_ne!(sample.run(&format!("restore {} secret-{number} {options}", id("originals", number))).code, 0);
+    }
+}
+
+#[test]
+fn release_0_7_0_is_recovered_and_pruned_and_keeps_the_links_of_its_erasure() {
+    let (sample, _nodes) = assert_recovered_and_pruned("release-0.7.0", HOST_0_7_0);
+    let ids: Value = serde_json::from_slice(&fs::read(sample.file("erased.json")).unwrap()).unwrap();
+
+    // Without its link, a replacement would be kept as an import.
+    let review = sample.run("snapshot retention sample --home home").well();
+    for (number, reason) in ["pinned", "newest"].into_iter().enumerate() {
+        let is_replacement = |snapshot: &&Value| snapshot["id"] == ids["replacements"][number];
+        let replacement = review["snapshots"].as_array().unwrap().iter().find(is_replacement).unwrap();
+        let reasons = replacement["reasons"].to_string();
+        assert!(reasons.contains(reason) && !reasons.contains("imported"), "{review}");
     }
 }
 
