@@ -1,7 +1,7 @@
 //! Sorts the snapshots of another backup program into series, so that each backup set up there has one.
 //!
-//! Tags keep series apart as they do for backups. A date or a random part in a path does not, unless the date names
-//! the source folder. In doubt two snapshots get different series, because retention then keeps both.
+//! Tags keep series apart as they do for backups. A random part in a path or a date in a file's name does not. In doubt
+//! two snapshots get different series, because retention then keeps both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +44,7 @@ pub struct ForeignSnapshot {
 pub struct ImportGroup {
     /// The name of the history without its random parts, followed by the labels.
     pub name: String,
-    /// The sources in their order, without their dates and random parts.
+    /// The sources in their order, without their random parts and the dates in the names of files.
     pub paths: Vec<String>,
     /// Whether several such snapshots were taken in each run, so that a random part may be all that tells them apart.
     is_batched: bool,
@@ -148,7 +148,7 @@ impl<'a> TokenCounts<'a> {
     /// parts or its own date.
     fn mask(&self, original: &ForeignSnapshot) -> ImportGroup {
         let mask_path = |path: &String| {
-            // A directory for each month is a source of its own if it was backed up again and again.
+            // A file for each month is a source of its own if it was backed up again and again.
             let undated = without_run_date(path, original.at, self.occurs_once(path));
             self.mask_random(&undated, &['.'])
         };
@@ -173,20 +173,25 @@ impl<'a> TokenCounts<'a> {
     }
 }
 
-/// Masks a snapshot's own date, except in the name of a source that may be a folder. Each of those may have other data,
-/// as the folders of a camera do.
+/// Masks a snapshot's own date in the name of a file. The date of a folder stays, because each folder may have other
+/// data, as those of a camera do.
 fn without_run_date(path: &str, at: UnixMillis, or_month: bool) -> String {
-    let undated = dates::without_own_date(path, utc_date(at), or_month);
-    let name = path.rsplit('/').next().unwrap_or_default();
+    let (directory, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
     let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
     let is_file = extension.starts_with(char::is_alphabetic) || extension.parse::<u32>().is_ok_and(|time| time > 9999);
-    let is_name_dated = undated.rsplit('/').next() != Some(name);
-    if is_name_dated && !is_file { path.into() } else { undated }
+    if !is_file {
+        return path.into();
+    }
+    format!("{directory}{}", dates::without_own_date(name, utc_date(at), or_month))
 }
 
 /// Replaces by `?` each UUID, each name of Python's `tempfile` and each other token that `is_random` accepts.
 fn without_random_parts(text: &str, is_random: impl Fn(&str) -> bool) -> String {
     let mask = |component: &str| {
+        // The digits of a date can look like a process id.
+        if dates::without_clear_dates(component) != component {
+            return component.into();
+        }
         let is_pythons = component.len() == "tmp12345678".len() && component.starts_with("tmp");
         if is_pythons && !component.contains(['.', '-']) && is_random(component) {
             return "tmp?".into();

@@ -206,8 +206,6 @@ fn imports_keep_jobs_apart_by_their_tags() {
 fn imports_keep_a_job_together_whose_path_changes() {
     for paths in [
         "/b/db-2025-01-10.sql /b/db-2025-01-11.sql",
-        "/snap/20250110T0200/home /snap/20250111T0201/home",
-        "/b/2025/01/10/db /b/2025/01/11/db",
         "/b/db.1736467200 /b/db.1736553600",
         "/tmp/tmp.aB3xYz91Qq/db.sql /tmp/tmp.Zk8LmN0pWe/db.sql",
         "/var/backups/dump.Xa81Qz /var/backups/dump.9fKe2b",
@@ -230,7 +228,10 @@ fn imports_keep_different_things_apart_whose_names_look_alike() {
     assert_eq!(imported("10 /photos/2019-05-01, 11 /photos/2020-07-01"), "AB");
     assert_eq!(imported("10 /srv/server01, 11 /srv/server02, 12 /srv/10001, 13 /srv/10002"), "ABCD");
     assert_eq!(imported("10 /v/a3f9c2e7, 11 /v/77b01ffa, 12 /v/a3f9c2e7, 13 /v/77b01ffa"), "ABAB");
-    for folder in ["/camera/2025-01-DD", "/camera/2025/01/DD", "/scans/scan-202501DD", "/trips/day DD.01.2025"] {
+    let dated = ["/camera/2025-01-DD", "/camera/2025/01/DD", "/scans/scan-202501DD", "/trips/day DD.01.2025"];
+    let below_dated =
+        ["/camera/2025-01-DD/raw", "/b/2025/01/DD/db.sql", "/snap/202501DDT0200/home", "/tmp/202501DD/raw"];
+    for folder in dated.into_iter().chain(below_dated) {
         let [first, second] = ["10", "11"].map(|day| ForeignSnapshot {
             at: UnixMillis(1_735_689_600_000 + (day.parse::<u64>().unwrap() - 1) * 86_400_000),
             paths: vec![folder.replace("DD", day)],
