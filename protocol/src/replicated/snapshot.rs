@@ -49,7 +49,9 @@ impl SnapshotRecord {
     /// The extension, empty, that the import of a pinned snapshot has in the preview of its acceptance.
     pub const PIN_REQUESTED: u32 = 68;
     /// The extension, empty, that a held snapshot also has if the later ones lack only a source, a disk or excluded files.
-    pub const HELD_FOR_GAP: u32 = 70;
+    pub const HELD_FOR_GAP: u32 = 74;
+    /// The extension, empty, that a listed snapshot has if an open hold shows that it is from after a loss.
+    pub const AFTER_LOSS: u32 = 76;
 
     /// The sequence number of the snapshot that an admin has declared this one to replace.
     pub fn replaces(&self) -> Option<u64> {
@@ -66,6 +68,9 @@ impl SnapshotRecord {
         self.set_findings(&original.findings());
         if original.is_loss_confirmed() {
             self.more.set(Self::LOSS_CONFIRMED, &());
+        }
+        if original.more.get(Self::AFTER_LOSS).is_some() {
+            self.more.set(Self::AFTER_LOSS, &());
         }
     }
 
@@ -93,6 +98,11 @@ impl SnapshotRecord {
     /// Whether a listed snapshot looks attacked, and no admin has confirmed that its changes were intended.
     pub fn looks_attacked(&self) -> bool {
         self.findings().looks_attacked && !self.is_loss_confirmed()
+    }
+
+    /// Whether a listed snapshot may have the effects of an attack, so that no advice may lead to it.
+    pub fn is_after_loss(&self) -> bool {
+        self.looks_attacked() || self.more.get(Self::AFTER_LOSS).is_some()
     }
 
     /// The original time of the backup, if it was imported from elsewhere.

@@ -71,9 +71,10 @@ pub(super) async fn find_cautions(
     {
         losses = Box::pin(losses_affecting(reader, scope, losses, selected, path)).await;
     }
-    let first_loss_at = losses.iter().map(|loss| loss.earlier.taken_at()).min();
+    let first_loss_at = losses.iter().filter(|loss| !loss.is_gap()).map(|loss| loss.earlier.taken_at()).min();
     for loss in &mut losses {
-        loss.follows_loss = Some(loss.earlier.taken_at()) > first_loss_at;
+        let is_later = first_loss_at.is_some_and(|first| loss.earlier.taken_at() > first);
+        loss.follows_loss = is_later || loss.earlier.is_after_loss();
     }
 
     let uncompared =

@@ -73,6 +73,8 @@ pub enum Cure<'a> {
     RecoveryToken,
     /// Restores a snapshot into a new directory.
     Restore(&'a str),
+    /// Restores the last good state of all jobs into a new directory.
+    RestoreLastGood,
     /// Shows the problems of the newest snapshot.
     ShowLatest,
     /// Lists what a backup would leave out.
@@ -202,6 +204,7 @@ impl Cure<'_> {
             Self::RevokeToken => "nuthatch token revoke TOKEN".into(),
             Self::RecoveryToken => "nuthatch token create --recover NAME".into(),
             Self::Restore(snapshot) => format!("nuthatch restore {} restored", word(snapshot)),
+            Self::RestoreLastGood => "nuthatch restore latest restored --at last-good".into(),
             Self::ShowLatest => "nuthatch snapshot show latest".into(),
             Self::DryRun => "nuthatch backup --dry-run".into(),
             Self::Verify => "nuthatch verify".into(),

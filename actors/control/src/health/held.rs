@@ -1,5 +1,7 @@
 //! The health issues of a client whose snapshots are held.
 
+use std::collections::BTreeSet;
+
 use protocol::{
     job::JobId,
     limits,
@@ -14,9 +16,13 @@ use super::{
 use crate::{
     Ledger, RecordSet,
     policy::{EXCLUSIONS_STATED_SINCE, excluding_revisions, is_older},
-    problem::machines::{self, HoldDetails},
+    problem::machines::{self, HoldDetails, HoldRestore},
     retention::KeepReason,
+    snapshots::JobNames,
 };
+
+/// The first version whose `restore` has `--at last-good`.
+const LAST_GOOD_SINCE: semver::Version = semver::Version::new(0, 8, 0);
 
 impl HeldSnapshots {
     /// The part that belongs to one job.
@@ -32,10 +38,20 @@ impl HeldSnapshots {
         self.held.iter().filter(|snapshot| snapshot.reason != KeepReason::MostlyExcluded)
     }
 
+    /// The snapshot to restore in each series, in the order of their times. That is its first hold for lost or replaced
+    /// data, as in `Moment::LastGood`. The series that only lack a disk come last.
+    fn to_restore(&self) -> Vec<&HeldSnapshot> {
+        let mut good: Vec<&HeldSnapshot> = self.held_for_losses().filter(|snapshot| !snapshot.is_after_loss).collect();
+        good.sort_by_key(|snapshot| snapshot.reason.is_for_gap());
+        let mut seen = BTreeSet::new();
+        good.retain(|snapshot| seen.insert(snapshot.series));
+        good
+    }
+
     /// The time of the last good snapshot, if that is not the `newest` intact one. It is that of a snapshot held for a
     /// loss, or else of the good one before a newest snapshot that looks attacked.
     pub(super) fn last_good_at(&self, ledger: &Ledger, newest: Option<UnixMillis>) -> Option<UnixMillis> {
-        let held = self.held_for_losses().min_by_key(|snapshot| snapshot.reason != KeepReason::BeforeChange);
+        let held = self.to_restore().first().copied();
         let passed_over =
             self.attacked.iter().find(|(_, attacked, _)| Some(ledger.corrected_time(*attacked)) >= newest);
         let at = held.map(|held| held.at).or(passed_over.map(|(.., good)| *good))?;
@@ -44,35 +60,77 @@ impl HeldSnapshots {
 }
 
 impl MachineFacts<'_> {
-    /// The issues about the held snapshots of one job.
+    /// The issues about the held snapshots of one job. Their advice covers the holds of `all` jobs, because a machine
+    /// shows only one issue of each kind.
     pub(super) fn hold_issues(
         &self,
         (records, ledger): (&RecordSet, &Ledger),
         held: &HeldSnapshots,
+        all: &HeldSnapshots,
     ) -> Vec<HealthIssue> {
-        self.loss_hold_issue((records, ledger), held)
+        self.loss_hold_issue((records, ledger), held, all)
             .into_iter()
             .chain(self.mostly_excluded_issue(ledger, held))
             .collect()
     }
 
-    /// Names each hold with its date. Replaced data comes first and is critical, because ransomware may be at work.
-    fn loss_hold_issue(&self, (records, ledger): (&RecordSet, &Ledger), held: &HeldSnapshots) -> Option<HealthIssue> {
-        let mut held: Vec<&HeldSnapshot> = held.held_for_losses().collect();
-        held.sort_by_key(|snapshot| (snapshot.reason != KeepReason::BeforeChange, snapshot.is_damaged));
-        let (first, others) = held.split_first()?;
+    /// Names each hold with its date. Replaced data is critical, because ransomware may be at work.
+    fn loss_hold_issue(
+        &self,
+        (records, ledger): (&RecordSet, &Ledger),
+        held: &HeldSnapshots,
+        all: &HeldSnapshots,
+    ) -> Option<HealthIssue> {
+        let first = held.to_restore().first().copied().or(held.held_for_losses().next())?;
+        let is_replaced = held.held_for_losses().any(|snapshot| snapshot.reason == KeepReason::BeforeChange);
+        let to_restore = all.to_restore();
 
-        let date = |snapshot: &HeldSnapshot| ledger.corrected_time(snapshot.at);
-        let describe = |other: &&HeldSnapshot| format!("{} of {}", other.id.short(), date(other).utc());
+        // The bound must not leave out a job in favour of the further holds of another.
+        let is_restored = |snapshot: &HeldSnapshot| to_restore.iter().any(|chosen| chosen.id == snapshot.id);
+        let further = all.held_for_losses().filter(|snapshot| !is_restored(snapshot)).take(limits::HOLDS_MAX);
+        let others = to_restore.iter().copied().take(limits::JOBS_MAX).chain(further);
+        let describe = |other: &HeldSnapshot| {
+            let remark = if other.is_after_loss { " from after the loss" } else { "" };
+            format!("{} of {}{remark}", self.id_with_job(other), ledger.corrected_time(other.at).utc())
+        };
         let hold = HoldDetails {
             id: first.id.short(),
-            at: date(first),
-            reason: first.reason,
-            is_damaged: first.is_damaged,
+            at: ledger.corrected_time(first.at),
+            reason: if is_replaced { KeepReason::BeforeChange } else { first.reason },
+            is_damaged: to_restore.iter().any(|snapshot| snapshot.is_damaged),
             revision: self.unstated_exclusion_revision((records, ledger), first),
-            others: others.iter().take(limits::HOLDS_MAX).map(describe).collect(),
+            others: others.filter(|other| other.id != first.id).map(describe).collect(),
+            restore: self.restore_advice(first, &to_restore),
         };
         Some(machines::held(&self.command_argument(), &hold))
+    }
+
+    /// The restores that bring back the files of these snapshots. `first` is the one that the issue is about.
+    fn restore_advice(&self, first: &HeldSnapshot, snapshots: &[&HeldSnapshot]) -> Option<HoldRestore> {
+        let loss_count = snapshots.iter().filter(|snapshot| !snapshot.reason.is_for_gap()).count();
+        let is_one_id_enough = loss_count == 0 || (loss_count == 1 && !self.policy.has_named_jobs());
+        let has_last_good = !is_older(self.report.map(|report| report.agent.as_str()), &LAST_GOOD_SINCE);
+
+        let mut by_id = snapshots.to_vec();
+        let id = if has_last_good && !is_one_id_enough {
+            by_id.retain(|snapshot| snapshot.reason.is_for_gap());
+            None
+        } else {
+            let leading = by_id.iter().find(|snapshot| snapshot.id == first.id).or(by_id.first())?.id;
+            by_id.retain(|snapshot| snapshot.id != leading);
+            Some(leading.short())
+        };
+        let further = by_id.iter().take(limits::JOBS_MAX).map(|snapshot| self.id_with_job(snapshot)).collect();
+        Some(HoldRestore { id, further })
+    }
+
+    /// The short id of a snapshot, with its job if the machine has several.
+    fn id_with_job(&self, snapshot: &HeldSnapshot) -> String {
+        if !self.policy.has_named_jobs() {
+            return snapshot.id.short();
+        }
+        let names: JobNames = self.policy.jobs.iter().map(|job| job.name.clone()).collect();
+        format!("{} (job {})", snapshot.id.short(), names.label_of(snapshot.job))
     }
 
     /// Asks for a confirmation if a change of the policy has left almost nothing, because a mistyped pattern does that.

@@ -11,7 +11,7 @@ use std::{
 
 use protocol::{
     codec,
-    ids::{ClientId, Hash, RepositoryId, SnapshotId},
+    ids::{ClientId, Hash, RepositoryId, SeriesId, SnapshotId},
     job::JobId,
     replicated::{CopyDamage, ForgottenBy, Measure, SnapshotRecord},
     time::UnixMillis,
@@ -66,7 +66,10 @@ pub(crate) struct HeldSnapshot {
     pub id: SnapshotId,
     pub at: UnixMillis,
     pub job: Option<JobId>,
+    pub series: SeriesId,
     pub reason: KeepReason,
+    /// Whether it is from after a loss itself, so that no advice may lead to it.
+    pub is_after_loss: bool,
     pub is_damaged: bool,
     /// The time of the next backup of its series, unless that has files which look encrypted.
     pub unencrypted_successor_at: Option<UnixMillis>,
@@ -176,6 +179,8 @@ impl ClientSummaries {
                     id: snapshot.id,
                     at: snapshot.at,
                     job: snapshot.commit.series.job(),
+                    series: snapshot.commit.series,
+                    is_after_loss: holds.is_after_loss(snapshot),
                     is_damaged: damaged.contains(&snapshot.id),
                     unencrypted_successor_at: unencrypted_successor_at(ledger, &history, index),
                 })

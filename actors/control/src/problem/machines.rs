@@ -45,15 +45,38 @@ pub struct HoldDetails {
     pub revision: Option<u64>,
     /// The other held snapshots, each with its date.
     pub others: Vec<String>,
+    /// `None` if every held snapshot is from after a loss.
+    pub restore: Option<HoldRestore>,
+}
+
+/// The restores that bring back the files of all held jobs.
+#[derive(Debug, Clone)]
+pub struct HoldRestore {
+    /// The short id of the snapshot to restore first, or `None` for the last good state.
+    pub id: Option<String>,
+    /// The snapshots with files that this restore lacks.
+    pub further: Vec<String>,
+}
+
+impl HoldRestore {
+    fn advice(&self) -> String {
+        let cure = self.id.as_deref().map_or(Cure::RestoreLastGood, Cure::Restore);
+        let mut advice = format!("To get the files back, run {cure} on it.");
+        if !self.further.is_empty() {
+            advice += &format!(" Also restore {}, each to a new directory.", self.further.join(", "));
+        }
+        advice
+    }
 }
 
 /// The issue of a snapshot that is kept from expiring because later backups lack its data. Replaced data is critical,
 /// because ransomware may be at work.
 pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
-    let HoldDetails { id, at, reason, is_damaged, revision, others } = hold;
+    let HoldDetails { id, at, reason, is_damaged, revision, others, restore } = hold;
     let loss = match reason {
         KeepReason::BeforeChange => "have replaced or lost more files than is usual",
         KeepReason::BeforeMissingSource => "lack a source or disk that earlier ones have",
+        KeepReason::BesideLoss => "have replaced or lost files while other backups lost data",
         _ => "have shrunk to less than half",
     };
     let (severity, check) = if *reason == KeepReason::BeforeChange {
@@ -66,7 +89,10 @@ pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
     if !others.is_empty() {
         problem = problem.explain(format!("Also held: {}.", others.join(", ")));
     }
-    let restore = format!("To get the files back, run {} on it.", Cure::Restore(id));
+    let restore = match restore {
+        Some(restore) => restore.advice(),
+        None => format!("Snapshot {id} is from after an earlier loss, so do not restore it."),
+    };
     let release = format!("If the change is intended, run {}.", Cure::ReleaseHolds(client, id));
     let caveat = if *is_damaged { " The held snapshot is damaged, so its restore may lack files." } else { "" };
     let problem = match revision {

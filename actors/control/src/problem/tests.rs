@@ -17,7 +17,7 @@ use protocol::{
 use super::{
     backups::{IdleReason, LateSince, LatenessCause, TornFileFacts},
     copies::MissingDataSource,
-    machines::HoldDetails,
+    machines::{HoldDetails, HoldRestore},
     storages::NamedLocation,
     *,
 };
@@ -106,7 +106,8 @@ fn of_backups() -> Vec<HealthIssue> {
 fn of_machines() -> Vec<HealthIssue> {
     let hold = |reason, revision| {
         let others = vec![format!("77c0aa12 of {}", AT.utc())];
-        HoldDetails { id: "3fa9bb34".into(), at: AT, reason, is_damaged: true, revision, others }
+        let restore = Some(HoldRestore { id: None, further: vec!["77c0aa12 (job usb)".into()] });
+        HoldDetails { id: "3fa9bb34".into(), at: AT, reason, is_damaged: true, revision, others, restore }
     };
     let raise = format!("An admin can raise the quota with {}.", Cure::SetPolicy("client:laptop", "quota=4GB"));
     let exceeded = ExceededQuota { text: "This client stores 2.0 GB, and its quota is 2.0 GB.".into(), advice: raise };

@@ -13,7 +13,8 @@ use protocol::{
 
 use super::{
     SeriesChanges,
-    holds::{bytes_with_disk_back, cause_of_shrinking},
+    disks::{bytes_with_disk_back, has_moved_disk},
+    holds::cause_of_shrinking,
     measured::{MeasuredSeries, MeasuredSnapshot, with_expected_sizes},
     thresholds::is_about_as_large,
 };
@@ -87,7 +88,7 @@ fn unneeded_in_series(
 }
 
 /// For each loss after an unpurged snapshot, the first later one that shows that the data came back. Also those with an
-/// exclusion since then, because they explain why later snapshots are smaller.
+/// exclusion or a moved disk since then, because they explain what later snapshots lack.
 fn records_showing_recovery(series: &[MeasuredSnapshot<'_>]) -> Vec<u64> {
     let before_exclusions: BTreeSet<u64> =
         series.iter().filter_map(|snapshot| Some(snapshot.excluded.as_ref()?.base)).collect();
@@ -111,8 +112,11 @@ fn records_showing_recovery(series: &[MeasuredSnapshot<'_>]) -> Vec<u64> {
         }
     }
 
-    let since_unpurged = series.iter().skip_while(|snapshot| snapshot.is_purged);
-    needed.extend(since_unpurged.filter(|snapshot| snapshot.excluded.is_some()).map(MeasuredSnapshot::sequence));
+    let since_unpurged = &series[series.iter().take_while(|snapshot| snapshot.is_purged).count()..];
+    needed.extend(since_unpurged.iter().filter(|snapshot| snapshot.excluded.is_some()).map(MeasuredSnapshot::sequence));
+    for pair in since_unpurged.windows(2).filter(|pair| has_moved_disk(&pair[0], &pair[1])) {
+        needed.extend(pair.iter().map(MeasuredSnapshot::sequence));
+    }
     needed
 }
 

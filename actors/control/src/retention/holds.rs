@@ -6,24 +6,21 @@
 //!
 //! A snapshot is *judged* if retention still applies to it: no person has forgotten it, and it is not purged.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
-    ids::{ClientId, LeaseId, SeriesId, SnapshotId},
+    ids::{ClientId, LeaseId, RepositoryId, SeriesId, SnapshotId},
     job::JobId,
     limits,
     record::{Payload, Record, Subject},
-    replicated::{Coverage, cluster_version},
+    replicated::{SnapshotRecord, cluster_version},
     time::UnixMillis,
 };
 
 use super::{
     KeepReason, SeriesChanges, exclusions,
     measured::{MeasuredSeries, MeasuredSnapshot, with_expected_sizes},
-    thresholds::{SUDDEN_BACKUPS, TINY_SIZE, has_halved, is_about_as_large},
+    thresholds::{SUDDEN_BACKUPS, has_halved, is_about_as_large},
 };
 use crate::{Ledger, RecordSet};
 
@@ -44,74 +41,10 @@ pub struct ClientHolds {
     pub(crate) attacked_series: Vec<(Option<JobId>, UnixMillis, UnixMillis)>,
     /// For each disk that a later snapshot lacks, the snapshots that have it. The rules apply to each set by itself.
     pub(super) snapshots_by_lost_disk: Vec<BTreeSet<SnapshotId>>,
-}
-
-/// A part of the sources that a snapshot either has or lacks, by the digest of its path.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum SourceDisk {
-    Mount(u64),
-    Directory(u64),
-}
-
-impl SourceDisk {
-    fn named_by(coverage: &Coverage) -> impl Iterator<Item = Self> {
-        mounts(coverage).map(Self::Mount).chain(coverage.emptied.iter().copied().map(Self::Directory))
-    }
-}
-
-/// Disks that come and go together, such as the datasets of one pool. They count as one.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct DiskGroup {
-    /// A snapshot names the mounts that it has, but the directories that it has found empty.
-    is_mount: bool,
-    /// Whether the last snapshot of the series has the disks.
-    is_there_now: bool,
-    /// The positions in the series of the judged snapshots that name the disks.
-    named_by: BTreeSet<usize>,
-}
-
-impl DiskGroup {
-    fn all_of(series: &[MeasuredSnapshot<'_>]) -> BTreeSet<Self> {
-        let Some(last) = series.last() else { return BTreeSet::new() };
-        let named_now: BTreeSet<SourceDisk> = SourceDisk::named_by(&last.extent.coverage).collect();
-        let mut groups = BTreeSet::new();
-        for (disk, named_by) in named_disks(series) {
-            let is_mount = matches!(disk, SourceDisk::Mount(_));
-            groups.insert(Self { is_mount, is_there_now: named_now.contains(&disk) == is_mount, named_by });
-        }
-        groups
-    }
-
-    /// Whether the snapshot at this position has the disks.
-    fn is_in(&self, index: usize) -> bool {
-        self.named_by.contains(&index) == self.is_mount
-    }
-}
-
-/// Each disk with the positions of the judged snapshots that name it. Mounts that were excluded on purpose, by new
-/// defaults or by the policy, are left out.
-fn named_disks(series: &[MeasuredSnapshot<'_>]) -> BTreeMap<SourceDisk, BTreeSet<usize>> {
-    let mut named = BTreeMap::<SourceDisk, BTreeSet<usize>>::new();
-    for (index, snapshot) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
-        for disk in SourceDisk::named_by(&snapshot.extent.coverage) {
-            named.entry(disk).or_default().insert(index);
-        }
-    }
-
-    for pair in series.windows(2).filter(|pair| pair[1].adopts_new_defaults) {
-        for excluded in lost_mounts(&pair[0], &pair[1]) {
-            named.remove(&SourceDisk::Mount(excluded));
-        }
-    }
-    for (index, snapshot) in series.iter().enumerate() {
-        for mount in excluded_mounts(snapshot).iter().copied().map(SourceDisk::Mount) {
-            let has_stayed_excluded = named.get(&mount).is_some_and(|named_by| named_by.last() < Some(&index));
-            if has_stayed_excluded {
-                named.remove(&mount);
-            }
-        }
-    }
-    named
+    /// The held snapshots that look attacked themselves, as when files were encrypted and then deleted.
+    pub(super) held_and_attacked: BTreeSet<SnapshotId>,
+    /// For each series that the loss of another one has reached, the sequence number from which it is affected.
+    pub(super) affected_since: BTreeMap<(RepositoryId, SeriesId), u64>,
 }
 
 /// The ids of the judged snapshots with these sequence numbers, oldest first.
@@ -122,26 +55,11 @@ fn judged_ids(series: &[MeasuredSnapshot<'_>], sequences: &BTreeSet<u64>) -> imp
 
 /// The sequence number of the snapshot that carries the hold on `held`. The hold of a forgotten snapshot passes to the
 /// last good one before it, which has most of the same data.
-fn snapshot_carrying_hold(series: &[MeasuredSnapshot<'_>], held: u64) -> Option<u64> {
+pub(super) fn snapshot_carrying_hold(series: &[MeasuredSnapshot<'_>], held: u64) -> Option<u64> {
     let can_hold = |snapshot: &MeasuredSnapshot<'_>| {
         snapshot.sequence() == held || (snapshot.sequence() < held && !snapshot.looks_attacked)
     };
     series.iter().rfind(|snapshot| snapshot.is_judged && can_hold(snapshot)).map(MeasuredSnapshot::sequence)
-}
-
-fn mounts(coverage: &Coverage) -> impl Iterator<Item = u64> {
-    coverage.mounted.iter().copied().filter(|digest| *digest != Coverage::CORRECTED_DEFAULTS)
-}
-
-/// The mount points of `before` that `after` lacks, except for those that its policy excludes.
-fn lost_mounts(before: &MeasuredSnapshot<'_>, after: &MeasuredSnapshot<'_>) -> impl Iterator<Item = u64> {
-    let is_lost =
-        |digest: &u64| !after.extent.coverage.mounted.contains(digest) && !excluded_mounts(after).contains(digest);
-    mounts(&before.extent.coverage).filter(is_lost)
-}
-
-fn excluded_mounts<'a>(snapshot: &'a MeasuredSnapshot<'_>) -> &'a [u64] {
-    snapshot.excluded.as_ref().map_or(&[], |excluded| &excluded.mounts)
 }
 
 /// Finds the snapshot with which a series has halved soon after the one at `index`. The result is an offset from
@@ -150,21 +68,6 @@ pub(super) fn cause_of_shrinking(series: &[MeasuredSnapshot<'_>], index: usize) 
     let soon_after = with_expected_sizes(series, index).take(SUDDEN_BACKUPS);
     let mut comparable = soon_after.take_while(|(later, _)| !later.adopts_new_defaults);
     comparable.position(|(later, expected)| has_halved(expected, later.extent.size))
-}
-
-/// If the snapshot after the one at `index` has lost a disk, returns the size in bytes at which a later snapshot has
-/// half of that loss back. Returns `None` if no disk was lost, or only a tiny amount of data.
-pub(super) fn bytes_with_disk_back(series: &[MeasuredSnapshot<'_>], index: usize) -> Option<u64> {
-    let before = &series[index];
-    let (after, expected) = with_expected_sizes(series, index).next()?;
-    let coverage_before = &before.extent.coverage;
-    let has_lost_mount = !after.adopts_new_defaults && lost_mounts(before, after).next().is_some();
-    let has_emptied_directory =
-        after.extent.coverage.emptied.iter().any(|digest| !coverage_before.emptied.contains(digest));
-    let has_lost_disk = has_lost_mount || has_emptied_directory;
-    let bytes_left = after.extent.size.bytes;
-    (has_lost_disk && expected.bytes.saturating_sub(bytes_left) >= TINY_SIZE.bytes)
-        .then(|| expected.bytes.midpoint(bytes_left))
 }
 
 /// Whether a snapshot has replaced its predecessor's data by that of an earlier snapshot, as a restore after ransomware
@@ -235,25 +138,37 @@ impl ClientHolds {
         }
         all_series.retain(|(repository, _), _| !records.is_storage_removed(repository));
         let releases = records.released_holds(client);
-        for ((_, series_id), mut series) in all_series {
-            let released_through = releases.released_through(&series_id);
-            let changes = SeriesChanges::replay(ledger, &series, released_through);
-            for snapshot in &mut series {
+        for ((_, series_id), series) in &mut all_series {
+            let released_through = releases.released_through(series_id);
+            let changes = SeriesChanges::replay(ledger, series, released_through);
+            for snapshot in series.iter_mut() {
                 snapshot.looks_attacked |= changes.attacked.contains(&snapshot.sequence());
             }
-            holds.add_shrunk(&series, released_through);
-            holds.add_lost_disks(&series, released_through);
-            holds.add_replaced_disks(&series, released_through);
-            holds.add_changed(&series, &changes);
-            holds.add_mostly_excluded(&series, released_through);
-            holds.add_intact_predecessors(&series);
-            holds.add_last_good(&series);
+            holds.add_shrunk(series, released_through);
+            holds.add_lost_disks(series, released_through);
+            holds.add_replaced_disks(series, released_through);
+            holds.add_changed(series, &changes);
+            holds.add_mostly_excluded(series, released_through);
+            holds.add_intact_predecessors(series);
+            holds.add_last_good(series);
+            let is_held = |snapshot: &&MeasuredSnapshot<'_>| holds.held.contains_key(&snapshot.record.id);
+            let attacked = series.iter().filter(|snapshot| snapshot.looks_attacked).filter(is_held);
+            holds.held_and_attacked.extend(attacked.map(|snapshot| snapshot.record.id));
         }
+        holds.add_other_series(&all_series, &releases);
         holds
     }
 
+    /// Whether the holds show that a snapshot is from after a loss. Its own findings may show that too.
+    pub(crate) fn is_after_loss(&self, snapshot: &SnapshotRecord) -> bool {
+        let affected_since = self.affected_since.get(&(snapshot.repository, snapshot.commit.series));
+        let is_affected = affected_since.is_some_and(|first| snapshot.commit.sequence >= *first);
+        let is_backup = snapshot.original_time().is_none();
+        (is_affected && is_backup) || self.held_and_attacked.contains(&snapshot.id)
+    }
+
     /// A damaged snapshot may lack the data for which it is held, so the last intact one before it is held too.
-    fn add_intact_predecessors(&mut self, series: &[MeasuredSnapshot<'_>]) {
+    pub(super) fn add_intact_predecessors(&mut self, series: &[MeasuredSnapshot<'_>]) {
         for (index, damaged) in series.iter().enumerate() {
             if !damaged.is_judged || damaged.is_good {
                 continue;
@@ -279,7 +194,7 @@ impl ClientHolds {
 
     /// Whether `before` still needs a hold, because no snapshot is `with_data_back`. If only damaged or forgotten ones
     /// are, it needs none, but is recorded as at risk so that it stays without an alert.
-    fn needs_hold<'s, 'a: 's>(
+    pub(super) fn needs_hold<'s, 'a: 's>(
         &mut self,
         before: &MeasuredSnapshot<'_>,
         with_data_back: impl Iterator<Item = &'s MeasuredSnapshot<'a>>,
@@ -354,51 +269,5 @@ impl ClientHolds {
             }
         }
         self.held.extend(held.into_iter().take(limits::HOLDS_MAX));
-    }
-
-    /// A disk that returns may be a blank replacement, so its hold lasts until half of the lost size is back too.
-    fn add_replaced_disks(&mut self, series: &[MeasuredSnapshot<'_>], released_through: Option<LeaseId>) {
-        let mut held = Vec::new();
-        for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
-            let Some(bytes) = bytes_with_disk_back(series, index) else { continue };
-            let back = series[index + 2..].iter().filter(|snapshot| snapshot.extent.size.bytes >= bytes);
-            let is_released = Some(series[index + 1].record.commit.lease) <= released_through;
-            if !is_released && self.needs_hold(before, back) {
-                held.push((before.record.id, KeepReason::BeforeMissingSource));
-            }
-        }
-        self.held.extend(held.into_iter().take(limits::HOLDS_MAX));
-    }
-
-    /// Holds the last snapshot with each disk that is missing now, and lists the snapshots with each disk that a later
-    /// snapshot lacks.
-    ///
-    /// Beyond the limit, disks that are missing now come first, and then those that the most snapshots have.
-    fn add_lost_disks(&mut self, series: &[MeasuredSnapshot<'_>], released_through: Option<LeaseId>) {
-        let judged: Vec<usize> = (0..series.len()).filter(|index| series[*index].is_judged).collect();
-        let mut lost = BTreeSet::new();
-        for group in DiskGroup::all_of(series) {
-            let having: Vec<usize> = judged.iter().copied().filter(|index| group.is_in(*index)).collect();
-            let Some(&last) = having.last() else { continue };
-            let was_never_lost = judged.ends_with(&having);
-            if was_never_lost {
-                continue;
-            }
-
-            let is_back = group.is_there_now || judged.last() == Some(&last);
-            if is_back || Some(series[last + 1].record.commit.lease) > released_through {
-                lost.insert((is_back, Reverse(having.len()), last, having));
-            }
-            if lost.len() > limits::HOLDS_MAX {
-                lost.pop_last();
-            }
-        }
-
-        for (is_back, _, last, having) in lost {
-            if !is_back {
-                self.held.insert(series[last].record.id, KeepReason::BeforeMissingSource);
-            }
-            self.snapshots_by_lost_disk.push(having.into_iter().map(|index| series[index].record.id).collect());
-        }
     }
 }

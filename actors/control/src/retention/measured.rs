@@ -11,8 +11,8 @@ use std::{
 use protocol::{
     ids::{ClientId, LeaseId, RepositoryId, SeriesId, SnapshotId},
     replicated::{
-        Comparison, Coverage, Disposition, Excluded, Extent, Findings, ForgottenBy, SeriesSummary, SnapshotRecord,
-        TreeSize,
+        Comparison, Coverage, Disposition, Excluded, Extent, Findings, ForgottenBy, Loss, SeriesSummary,
+        SnapshotRecord, TreeSize,
     },
 };
 
@@ -43,6 +43,11 @@ pub(super) struct MeasuredSnapshot<'a> {
 impl MeasuredSnapshot<'_> {
     pub fn sequence(&self) -> u64 {
         self.record.commit.sequence
+    }
+
+    /// The data of its predecessor that it lacks, if the two were compared.
+    pub fn loss(&self) -> Option<Loss> {
+        self.comparison.as_ref()?.snapshot_losses().first().copied()
     }
 
     /// Whether retention judges it, and it is not damaged.
@@ -137,8 +142,7 @@ impl<'a> MeasuredSeries<'a> {
             snapshot.adopts_new_defaults = follows_measured
                 && snapshot.has_corrected_defaults()
                 && !series.iter().rev().any(MeasuredSnapshot::has_corrected_defaults);
-            if let Some(loss) = snapshot.comparison.as_ref().and_then(|comparison| comparison.snapshot_losses().first())
-            {
+            if let Some(loss) = snapshot.loss() {
                 for skipped in series.iter_mut().rev().take_while(|earlier| earlier.sequence() > loss.base) {
                     skipped.is_skipped_as_base = true;
                 }

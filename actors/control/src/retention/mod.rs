@@ -8,11 +8,13 @@
 //! series, which are rewritten snapshots without a link. One with a link is judged by the record of its original.
 
 mod changes;
+mod disks;
 mod evidence;
 mod exclusions;
 mod holds;
 mod jobs;
 mod measured;
+mod other_series;
 mod partial;
 mod rules;
 #[cfg(test)]

@@ -46,7 +46,10 @@ impl PartialChange {
             }
         };
         let is_unusual = replaced >= notable && usual.is_some_and(|usual| !is_similar(usual, replaced));
-        is_similar(seen, notable).then_some(ChangeAmount { seen, unusual: if is_unusual { replaced } else { 0 } })
+        // Beside the hold of another series, even one encrypted file shows that an attack has reached this one.
+        let has_encrypted_file = measure == Measure::EncryptedFiles && replaced > 0;
+        (has_encrypted_file || is_similar(seen, notable))
+            .then_some(ChangeAmount { seen, unusual: if is_unusual { replaced } else { 0 } })
     }
 }
 
@@ -88,6 +91,15 @@ mod tests {
             "an encrypted folder is in daily use"
         );
         assert_eq!(unusual_files(Files { all: 1000, encrypted: 200, lost: 200, usual: None }), 0);
+    }
+
+    #[test]
+    fn a_few_encrypted_files_are_recorded_if_they_have_replaced_data() {
+        let files = FileCounts { all: 3, encrypted: 2 };
+        for (lost_chunks, expected) in [(2, Some(ChangeAmount { seen: 2, unusual: 0 })), (0, None)] {
+            let change = PartialChange { files, is_count_comparable: true, lost_chunks, ..PartialChange::default() };
+            assert_eq!(change.judge(Measure::EncryptedFiles, Some(0)), expected);
+        }
     }
 
     #[test]

@@ -84,6 +84,8 @@ pub enum KeepReason {
     BeforeMissingSource,
     /// It is held, because its series then lost most of its data or had files encrypted, and that is unusual.
     BeforeChange,
+    /// It is held, because its series then had files encrypted or lost most of its data while another series lost data.
+    BesideLoss,
     /// It is held, because a change of the policy then excluded nearly all of its data.
     MostlyExcluded,
     /// A change of the policy has excluded a part of it in the last 30 days, which causes no alert.
@@ -105,6 +107,11 @@ impl KeepReason {
     /// `FirstOfPeriod`, and a later snapshot can give that reason to one that has expired rightly.
     pub(super) fn is_binding(self) -> bool {
         self != Self::FirstOfPeriod
+    }
+
+    /// Whether this is a hold after which the backups lack only a source, a disk or excluded files.
+    pub(crate) fn is_for_gap(self) -> bool {
+        matches!(self, Self::BeforeMissingSource | Self::MostlyExcluded)
     }
 
     /// Whether a review gives this reason for a snapshot.
@@ -140,6 +147,7 @@ impl fmt::Display for KeepReason {
             Self::BeforeShrinking => "held: later backups shrank to less than half",
             Self::BeforeMissingSource => "held: later backups lack a source or disk",
             Self::BeforeChange => "held: later backups lack most of its data",
+            Self::BesideLoss => "held: later backups replaced files during another hold",
             Self::MostlyExcluded => "held: the policy now excludes nearly all of its data",
             Self::BeforeExclusion => "has files that the policy now excludes",
             Self::AtRisk => "later backups lack much of its data",

@@ -81,7 +81,8 @@ pub struct DataLoss {
     pub before: Option<SnapshotContents>,
     /// The same for the later one.
     pub after: Option<SnapshotContents>,
-    /// Whether the earlier snapshot itself follows a loss, as when files were encrypted and then deleted.
+    /// Whether the earlier snapshot itself follows a loss, as when files were encrypted and then deleted. No advice may
+    /// lead to it then.
     pub follows_loss: bool,
 }
 
@@ -120,7 +121,12 @@ impl DataLoss {
         }
     }
 
-    /// Whether no source, no file and little data seems to be gone, so that only replaced data explains the loss.
+    /// Whether the later snapshots lack only a source, a disk or excluded files.
+    pub fn is_gap(&self) -> bool {
+        self.kind == LossKind::Held && !self.earlier.is_held_for_loss()
+    }
+
+    /// Whether no source, no file and little data seems to be gone.
     pub fn has_kept_its_size(&self) -> bool {
         let Some((before, after)) = self.before.as_ref().zip(self.after.as_ref()) else { return false };
         after.sources == before.sources && after.files >= before.files && !is_lost(before.bytes, after.bytes)

@@ -5,7 +5,7 @@ use protocol::{ids::ClientId, replicated::SnapshotRecord};
 use crate::{
     Ledger, RecordSet,
     policy::SelectedPolicies,
-    retention::{ClientHolds, HoldReleases, KeepReason, RetentionByJob},
+    retention::{ClientHolds, HoldReleases, RetentionByJob},
 };
 
 /// The holds of one client, and their releases.
@@ -30,9 +30,12 @@ impl HoldFlags {
     pub fn add_flags(&self, mut snapshot: SnapshotRecord) -> SnapshotRecord {
         if let Some(reason) = self.holds.held.get(&snapshot.id) {
             snapshot.more.set(SnapshotRecord::HELD, &());
-            if matches!(reason, KeepReason::BeforeMissingSource | KeepReason::MostlyExcluded) {
+            if reason.is_for_gap() {
                 snapshot.more.set(SnapshotRecord::HELD_FOR_GAP, &());
             }
+        }
+        if self.holds.is_after_loss(&snapshot) {
+            snapshot.more.set(SnapshotRecord::AFTER_LOSS, &());
         }
         if snapshot.client == self.client
             && Some(snapshot.commit.lease) <= self.released.released_through(&snapshot.commit.series)

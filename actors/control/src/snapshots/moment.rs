@@ -54,7 +54,7 @@ fn keep_before_losses(oldest_first: &mut Vec<&SnapshotRecord>) {
     let mut ended_series = BTreeSet::new();
     oldest_first.retain(|snapshot| {
         let series = (snapshot.client, snapshot.repository, snapshot.commit.series);
-        if snapshot.looks_attacked() || ended_series.contains(&series) {
+        if snapshot.is_after_loss() || ended_series.contains(&series) {
             return false;
         }
         if snapshot.is_held_for_loss() {
@@ -62,4 +62,64 @@ fn keep_before_losses(oldest_first: &mut Vec<&SnapshotRecord>) {
         }
         true
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::replicated::Findings;
+
+    use super::*;
+    use crate::snapshots::tests::{in_series, partial, snapshot};
+
+    /// Snapshots numbered from 1. Each word has a series, followed by the letters of its marks.
+    fn listing(words: &str) -> Vec<SnapshotRecord> {
+        let mut listed = Vec::new();
+        for (number, word) in (1..).zip(words.split(' ')) {
+            let record = if word.contains('p') { partial(number) } else { snapshot(number) };
+            let mut record = in_series(record, word.as_bytes()[0]);
+            record.set_findings(&Findings { excluded: None, looks_attacked: word.contains('x') });
+            for (letter, extension) in [
+                ('h', SnapshotRecord::HELD),
+                ('g', SnapshotRecord::HELD_FOR_GAP),
+                ('l', SnapshotRecord::AFTER_LOSS),
+                ('c', SnapshotRecord::LOSS_CONFIRMED),
+            ] {
+                if word.contains(letter) {
+                    record.more.set(extension, &());
+                }
+            }
+            listed.push(record);
+        }
+        listed
+    }
+
+    fn newest(moment: Moment, words: &str) -> Vec<u64> {
+        moment.newest_of_each_series(&listing(words)).iter().map(|snapshot| snapshot.commit.sequence).collect()
+    }
+
+    #[test]
+    fn a_time_includes_the_snapshot_taken_at_it_whatever_its_marks() {
+        assert_eq!(newest(Moment::Now, "Ah B Ax B Ap"), [4, 3]);
+        assert_eq!(newest(Moment::At(UnixMillis(3)), "Ah B Ax B Ap"), [3, 2]);
+        assert_eq!(newest(Moment::At(UnixMillis(0)), "A B"), [0; 0]);
+    }
+
+    #[test]
+    fn the_last_good_state_ends_each_series_before_its_loss() {
+        let cases: [(&str, &str, &[u64]); 9] = [
+            ("no hold", "A B A", &[3, 2]),
+            ("another job goes on", "Ah B Ax B", &[4, 1]),
+            ("two held jobs", "Ah Bh Ax Bx", &[2, 1]),
+            ("a loss in slices", "Ah Ah A Ax", &[1]),
+            ("encrypted and then deleted", "Ah Ahx Ax", &[1]),
+            ("a missing disk", "Ahg A", &[2]),
+            ("restored after an attack", "A Ax A", &[3]),
+            ("released", "Ac Axc", &[2]),
+            ("a series that began after the loss", "Ah Ax Bl", &[1]),
+        ];
+        for (case, words, expected) in cases {
+            assert_eq!(newest(Moment::LastGood, words), expected, "{case}");
+            assert_eq!(has_earlier_good_state(&listing(words)), expected != newest(Moment::Now, words), "{case}");
+        }
+    }
 }

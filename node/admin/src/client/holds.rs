@@ -2,14 +2,18 @@
 //!
 //! A hold keeps a snapshot from expiring because later backups have lost or changed much of its data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use control::retention::{HOLDS_FIELD, KeepReason};
+use control::{
+    retention::{HOLDS_FIELD, KeepReason},
+    snapshots::JobNames,
+};
 use node_host::human;
 use node_session::{error::CliError, lookup::choose::choose, session::OperatorSession};
 use protocol::{
     failure::Code,
     ids::{ClientId, LeaseId, SeriesId},
+    replicated::SnapshotRecord,
     wire::{ReviewedSnapshot, SnapshotReview},
 };
 
@@ -25,6 +29,7 @@ pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {
         KeepReason::BeforeShrinking,
         KeepReason::BeforeMissingSource,
         KeepReason::BeforeChange,
+        KeepReason::BesideLoss,
         KeepReason::MostlyExcluded,
     ];
     hold_reasons.iter().any(|reason| reason.keeps(snapshot))
@@ -53,6 +58,10 @@ pub struct HoldRelease {
     series: Option<SeriesId>,
     /// Whether the client has holds that it leaves in place.
     leaves_holds: bool,
+    /// The series whose holds it ends.
+    affected_series: BTreeSet<SeriesId>,
+    /// The first held snapshot of each of them.
+    held: Vec<SnapshotRecord>,
     /// The number of holds, in words.
     pub count_text: String,
     /// The lease of the newest snapshot. A loss in a later one begins a new hold.
@@ -76,7 +85,7 @@ impl HoldReleasePreview {
         let without_holds = session.operator.review_snapshots(client, Some(overrides)).await?.snapshots.items;
         let mut released: BTreeMap<_, _> = without_holds
             .into_iter()
-            .filter(|reviewed| is_in_series(reviewed, series))
+            .filter(|reviewed| release.affected_series.contains(&reviewed.record.commit.series))
             .map(|reviewed| (reviewed.record.id, reviewed))
             .collect();
         for snapshot in &mut review.snapshots.items {
@@ -111,13 +120,39 @@ impl HoldRelease {
     fn of(review: &SnapshotReview, client: ClientId, series: Option<SeriesId>) -> Option<Self> {
         let (selected, others): (Vec<_>, Vec<_>) =
             review.snapshots.items.iter().partition(|reviewed| is_in_series(reviewed, series));
-        let releasable = selected.iter().filter(|reviewed| is_releasable(reviewed)).count() as u64;
-        if releasable == 0 {
+        let mut ended: Vec<_> = selected.iter().copied().filter(|reviewed| is_releasable(reviewed)).collect();
+        if ended.is_empty() {
             return None;
         }
+        // A hold beside a loss ends together with the last hold for a loss.
+        let is_held_for_loss = |reviewed: &&ReviewedSnapshot| {
+            KeepReason::BeforeChange.keeps(reviewed) || KeepReason::BeforeShrinking.keeps(reviewed)
+        };
+        if !others.iter().any(is_held_for_loss) {
+            ended.extend(others.iter().copied().filter(|reviewed| KeepReason::BesideLoss.keeps(reviewed)));
+        }
+
+        let mut held: Vec<SnapshotRecord> = Vec::new();
+        for reviewed in ended.iter().filter(|reviewed| is_held(reviewed)) {
+            if held.iter().all(|first| first.commit.series != reviewed.record.commit.series) {
+                held.push(reviewed.record.clone());
+            }
+        }
+        let affected_series = selected.iter().chain(&ended).map(|reviewed| reviewed.record.commit.series).collect();
         let through_lease = selected.iter().map(|reviewed| reviewed.record.commit.lease).max()?;
         let leaves_holds = others.into_iter().any(is_releasable);
-        Some(Self { client, series, leaves_holds, count_text: human::counted(releasable, "hold"), through_lease })
+        let count_text = human::counted(ended.len() as u64, "hold");
+        Some(Self { client, series, leaves_holds, affected_series, held, count_text, through_lease })
+    }
+
+    /// The sentence that names each job whose hold it ends. Returns `None` if it ends only precautions.
+    pub fn jobs_not_back(&self, names: &JobNames) -> Option<String> {
+        if self.held.is_empty() {
+            return None;
+        }
+        let describe = |held: &SnapshotRecord| format!("job {} (snapshot {})", names.label(held), held.id.short());
+        let jobs: Vec<String> = self.held.iter().map(describe).collect();
+        Some(format!("No backup shows that the data is back in {}.", jobs.join(", ")))
     }
 
     /// Whether to release all series after this refusal. An older cluster can only do that, which is the same if no
@@ -128,7 +163,7 @@ impl HoldRelease {
 
     /// Releases the holds, and returns the sentences that say so.
     #[env::boxed]
-    pub async fn apply(&self, session: &OperatorSession) -> Result<String, CliError> {
+    pub async fn apply(&self, session: &OperatorSession, names: &JobNames) -> Result<String, CliError> {
         let operator = &session.operator;
         match operator.release_holds(self.client, self.series, self.through_lease).await {
             Err(failure) if self.falls_back_to_all_series(failure.code) => {
@@ -136,7 +171,8 @@ impl HoldRelease {
             }
             result => result?,
         }
-        Ok(format!("Released {}. An expired snapshot can be undeleted for seven days.", self.count_text))
+        let jobs = self.jobs_not_back(names).map(|sentence| format!(" {sentence}")).unwrap_or_default();
+        Ok(format!("Released {}.{jobs} An expired snapshot can be undeleted for seven days.", self.count_text))
     }
 }
 
@@ -167,6 +203,22 @@ mod tests {
         assert_eq!(extent(Some(SECOND), KeepReason::Daily), None);
         for reason in [KeepReason::BeforeChange, KeepReason::AtRisk, KeepReason::BeforeExclusion] {
             assert_eq!(extent(None, reason), Some(("2 holds".into(), lease(4))), "{reason:?}");
+        }
+    }
+
+    #[test]
+    fn a_release_names_each_job_whose_hold_it_ends() {
+        for (series, reason, expected) in [
+            (None, KeepReason::BeforeChange, [true, true]),
+            (Some(FIRST), KeepReason::BeforeChange, [true, false]),
+            (Some(FIRST), KeepReason::BesideLoss, [true, true]),
+            (Some(SECOND), KeepReason::BesideLoss, [false, true]),
+            (None, KeepReason::AtRisk, [true, false]),
+        ] {
+            let text = release_in(series, reason).unwrap().jobs_not_back(&JobNames::default()).unwrap();
+            let is_named =
+                |number| text.contains(&format!("job main (snapshot {})", snapshot(number, LISTED).record.id.short()));
+            assert_eq!([1, 3].map(is_named), expected, "{series:?} {reason:?}: {text}");
         }
     }
 

@@ -265,10 +265,10 @@ fn require_replacement(original: &ReviewedSnapshot, replacement: &ReviewedSnapsh
 fn require_unused(original: &ReviewedSnapshot) -> Result<(), CliError> {
     let id = original.record.id.short();
     if is_held(original) {
-        let release =
-            command!("nuthatch snapshot release-holds {} --snapshot {} --yes", original.record.client.short(), id);
-        return Err(CliError::invalid(format!("snapshot {id} is held, so no snapshot was forgotten"))
-            .hint(format!("If the later backups are right, run {release}, and then this command again.")));
+        let release = command!("nuthatch snapshot release-holds {} --snapshot {}", original.record.client.short(), id);
+        return Err(CliError::invalid(format!("snapshot {id} is held, so no snapshot was forgotten")).hint(format!(
+            "If the later backups are right, release the hold with {release}, and run this command again."
+        )));
     }
     if KeepReason::Shared.keeps(original) {
         let end = command!("nuthatch share end");

@@ -109,7 +109,7 @@ fn warn_of_holds(client: &ClientStatus, output: CommandOutput) {
     let issues = client.health().into_iter().flat_map(|health| health.issues);
     for held in issues.filter(|issue| issue.kind == IssueKind::Held) {
         output.note(&format!(
-            "Warning: {} To get the files from before, repeat this command with a held snapshot, as \
+            "Warning: {} To get the files back, repeat this command with a held snapshot from before the loss, as \
              ID:PATH.",
             text::escape_controls(&held.text)
         ));

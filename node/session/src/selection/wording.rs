@@ -136,12 +136,16 @@ impl CautionWording {
         }
     }
 
-    /// Words the warning that a snapshot may lack data of an earlier one, which becomes the alternative.
+    /// Words the warning that a snapshot may lack data of an earlier one, which becomes the alternative unless it
+    /// follows a loss itself.
     fn of_loss(loss: &DataLoss) -> Self {
         let (kind, reason) = match loss.kind {
+            LossKind::Held if loss.is_gap() => {
+                ("held", "is held, because it has a source, a disk or excluded files that later backups did not read")
+            }
             LossKind::Held => ("held", "is held, because it has data that later ones lack"),
             LossKind::Shrank => ("shrank", "is much larger"),
-            LossKind::Attacked => ("replaced", "is the last one before files were encrypted or lost"),
+            LossKind::Attacked => ("replaced", "is the last one before unusually many files were replaced or lost"),
             LossKind::Replaced => (
                 "replaced",
                 "is the last one before many files were stored anew, as after ransomware or a domain rotation",
@@ -156,13 +160,9 @@ impl CautionWording {
             }
             _ => String::new(),
         };
-        let effect = if !has_figures || loss.before.is_none() || loss.after.is_none() {
-            "Files may be missing or replaced in"
-        } else if matches!(loss.kind, LossKind::Held | LossKind::Attacked) && loss.has_kept_its_size() {
-            "Files seem to be encrypted or replaced in"
-        } else {
-            "Files may be missing from"
-        };
+        let is_size_unknown = !has_figures || loss.before.is_none() || loss.after.is_none();
+        let may_be_replaced = !loss.is_gap() && (is_size_unknown || loss.has_kept_its_size());
+        let effect = if may_be_replaced { "Files may be missing or replaced in" } else { "Files may be missing from" };
 
         let mut text = format!(
             "{effect} snapshot {}{}. Snapshot {} from {}{} {reason}.",
@@ -175,7 +175,8 @@ impl CautionWording {
         if loss.follows_loss {
             text += " It follows an earlier loss, so its own files may already be encrypted or incomplete.";
         }
-        Self { kind, level: CautionLevel::Warning, text, alternative: Some(loss.earlier.id) }
+        let alternative = if loss.follows_loss { None } else { Some(loss.earlier.id) };
+        Self { kind, level: CautionLevel::Warning, text, alternative }
     }
 }
 

@@ -101,6 +101,7 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
         | Cure::ReleaseHolds(..)
         | Cure::Forget(..)
         | Cure::Restore(..)
+        | Cure::RestoreLastGood
         | Cure::ExportKit
         | Cure::CheckKit
         | Cure::MeasureUsage(..) => Followed(machines::advice_cures_a_missing_kit_a_hold_and_a_reached_quota),

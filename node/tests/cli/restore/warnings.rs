@@ -127,7 +127,8 @@ fn advice_leads_past_files_that_were_encrypted_and_then_deleted() {
     let cautions = || fleet.client("a", &["snapshot", "show", "latest"]).well()["cautions"].as_array().unwrap().clone();
     for caution in eventually(cautions, |cautions| cautions.len() == 2) {
         let is_doubted = caution["message"].as_str().unwrap().contains("may already be encrypted");
-        assert_eq!(is_doubted, caution["alternative"] == encrypted, "{caution}");
+        assert_eq!(is_doubted, caution["message"].as_str().unwrap().contains(&encrypted[..8]), "{caution}");
+        assert_eq!(caution["alternative"], if is_doubted { json!(null) } else { json!(good) }, "{caution}");
     }
     for args in [["find", "f7"], ["versions", &fleet.file("source/f7")]] {
         let done = run(nuthatch().args(args).env("NUTHATCH_DATA_DIR", fleet.path("a")));

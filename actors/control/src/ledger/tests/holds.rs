@@ -98,6 +98,10 @@ impl Machine {
         let changes: Vec<FieldChange> = settings.iter().map(|text| FieldChange::parse(text).unwrap()).collect();
         let mut layer = Layer::default();
         FieldChange::apply_all(&changes, &mut layer, None, None);
+        self.amend_with(number, layer);
+    }
+
+    pub fn amend_with(&mut self, number: u64, layer: Layer) {
         let records = policy_records(number, &[(Selector::Cluster, layer)].into());
         let index = records.last().unwrap().signed().clone();
         let after = self.ledger.amendments_after(0).next_back().map(|last| last.index.hash());

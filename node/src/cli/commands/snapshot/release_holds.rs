@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use control::snapshots::JobNames;
 use node_admin::client::holds::{self, HoldReleasePreview, RELEASE_CONSEQUENCE};
 use node_session::{advice::AdvisedCommand, command, error::CliError, session::OperatorSession, terminal::json_help};
 use protocol::{ids::ClientId, wire::SnapshotReview};
@@ -69,6 +70,7 @@ pub fn hints(review: &SnapshotReview, client: ClientId) -> String {
 pub async fn review(
     session: &OperatorSession,
     client: ClientId,
+    names: &JobNames,
     snapshot: Option<&str>,
     is_confirmed: bool,
 ) -> Result<(SnapshotReview, String), CliError> {
@@ -79,9 +81,10 @@ pub async fn review(
             format!("{warning}No snapshot of that series is held. This command changed nothing.")
         }
         None => format!("{warning}No snapshot is held. This command changed nothing."),
-        Some(release) if is_confirmed => release.apply(session).await?,
+        Some(release) if is_confirmed => release.apply(session, names).await?,
         Some(release) => format!(
-            "{warning}This is a preview without holds, and changed nothing.\n{RELEASE_CONSEQUENCE}\nTo release {}, run: {}",
+            "{warning}This is a preview without holds, and changed nothing.\n{}{RELEASE_CONSEQUENCE}\nTo release {}, run: {}",
+            release.jobs_not_back(names).map(|sentence| sentence + "\n").unwrap_or_default(),
             release.count_text,
             release_command(client, snapshot).words("--yes").line()
         ),

@@ -123,7 +123,8 @@ pub async fn run(args: SnapshotRetentionArgs, output: CommandOutput) -> Result<C
         let names = JobNames::of_client(&status);
         let client = status.enrollment;
         let (review, closing) = if args.release_holds {
-            release_holds::review(session, client.client, args.released_snapshot.as_deref(), args.accept.yes).await?
+            let snapshot = args.released_snapshot.as_deref();
+            release_holds::review(session, client.client, &names, snapshot, args.accept.yes).await?
         } else {
             args.accept.review(session, client.client, overrides).await?
         };

@@ -11,6 +11,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
+use control::snapshots::JobNames;
 use node_admin::client::holds::{self, RELEASE_CONSEQUENCE};
 use serde::Deserialize;
 
@@ -35,6 +36,7 @@ struct HoldReleasePage {
     warning: Option<MessageHtml>,
     /// The number of holds in words, and the lease through which they are released.
     release: Option<(String, String)>,
+    jobs_not_back: Option<String>,
     expiring: MachineExpiry,
     consequence: &'static str,
     command: CommandLine,
@@ -67,7 +69,9 @@ impl HoldReleasePage {
         snapshot: Option<&str>,
         preview: &holds::HoldReleasePreview,
     ) -> Self {
+        let names = JobNames::of_client(&machine.client);
         Self {
+            jobs_not_back: preview.release.as_ref().and_then(|release| release.jobs_not_back(&names)),
             warning: preview.warning.as_deref().map(MessageHtml::new),
             release: preview
                 .release
@@ -119,7 +123,7 @@ pub(crate) async fn release(
     // A later backup may have begun a hold that the admin has not seen.
     if let Some(release) = preview.release.as_ref().filter(|release| release.through_lease.to_string() == form.through)
     {
-        let text = Box::pin(release.apply(&fleet.session)).await?;
+        let text = Box::pin(release.apply(&fleet.session, &JobNames::of_client(&machine.client))).await?;
         return Ok(page.redirect_with_result(
             &machine.path(""),
             text,

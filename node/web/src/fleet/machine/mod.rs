@@ -20,7 +20,11 @@ use axum::{
     extract::{Path, State},
     response::Response,
 };
-use control::{health::verdict::HealthGrade, policy::PolicyLayers};
+use control::{
+    health::verdict::HealthGrade,
+    policy::PolicyLayers,
+    snapshots::{JobNames, has_named_job},
+};
 use node_admin::{
     client::summary,
     order::{OrderAuthors, answer_text, describe_restore, run_summary, task_name},
@@ -128,6 +132,9 @@ struct JobCard {
 struct HeldSnapshotRow {
     id: String,
     full_id: String,
+    /// `None` if the machine has only the job `main`.
+    job: Option<String>,
+    is_after_loss: bool,
     age: RelativeTime,
 }
 
@@ -313,9 +320,12 @@ pub(super) async fn show(
         || orders.iter().any(|order| order.is_awaited);
 
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_at()));
+    let job_names = has_named_job(&snapshots).then(|| JobNames::of_client(client));
     let snapshot_row = |snapshot: &SnapshotRecord| HeldSnapshotRow {
         id: snapshot.id.short(),
         full_id: snapshot.id.to_string(),
+        job: job_names.as_ref().map(|names| names.label(snapshot)),
+        is_after_loss: snapshot.is_after_loss(),
         age: RelativeTime::new(snapshot.taken_at(), now),
     };
     render(&MachinePage {

@@ -292,7 +292,7 @@ impl RewriteResult {
                     "while a hold applies, which deleting a large file can cause",
                     format!(
                         "If the later backups are right, an admin can run: {}",
-                        command!("nuthatch snapshot release-holds {} --snapshot {} --yes", client, first.id.short())
+                        command!("nuthatch snapshot release-holds {} --snapshot {}", client, first.id.short())
                             .as_written()
                             .line()
                     ),

@@ -1,0 +1,231 @@
+//! The last good state of a machine with several jobs: its holds, its listing and the advice that leads to it.
+
+use std::collections::BTreeMap;
+
+use protocol::{
+    ids::{SeriesId, SnapshotId},
+    replicated::{
+        ChangeAmount, ClientReport, Command, Comparison, Coverage, Extent, Findings, HealthIssue, IssueKind, Loss,
+        Measure, SnapshotRecord, TreeSize,
+    },
+    wire::Health,
+};
+
+use super::{holds::Machine, retention::run_until};
+use crate::{
+    health::{HealthJudge, verdict::MachineVerdict},
+    retention::{MeasuredBackup, SeriesChanges},
+    snapshots::{HoldFlags, Moment},
+    testing::*,
+};
+
+const HOUR: u64 = 3_600_000;
+
+/// A backup whose files are chunks of one megabyte.
+#[derive(Clone, Copy, Default)]
+struct Backup {
+    files: u64,
+    lost: u64,
+    encrypted: u64,
+    has_mount: bool,
+}
+
+fn calm(files: u64) -> Backup {
+    Backup { files, ..Backup::default() }
+}
+
+fn encrypted(files: u64) -> Backup {
+    Backup { lost: files, encrypted: files, ..calm(files) }
+}
+
+/// A machine with the jobs `main` and `shop` under `keep_last=1`.
+struct Desk {
+    machine: Machine,
+    last_sequences: BTreeMap<SeriesId, u64>,
+}
+
+impl Desk {
+    fn new(version: &str) -> Self {
+        let mut machine = Machine::new();
+        machine.amend_with(9, layer_with_jobs(&["keep_last=1", "sources@shop=/shop", "keep_last@shop=1"]));
+        let report = Box::new(ClientReport { agent: format!("nuthatch/{version}"), ..ClientReport::default() });
+        machine.apply(Command::RecordRuns { client: client(0), report });
+        Self { machine, last_sequences: BTreeMap::new() }
+    }
+
+    /// Backs up each job in turn, three times, and returns their last snapshots.
+    fn with_history(version: &str, main: Backup, shop: Backup) -> (Self, [SnapshotId; 2]) {
+        let mut desk = Self::new(version);
+        let [.., last] = [(); 3].map(|()| [desk.back_up("main", main), desk.back_up("shop", shop)]);
+        (desk, last)
+    }
+
+    fn back_up(&mut self, job: &str, backup: Backup) -> SnapshotId {
+        let size = |chunks| TreeSize { chunks, bytes: chunks << 20 };
+        let series = series_of_job(job);
+        let Machine { ledger, records } = &mut self.machine;
+        let now = ledger.cluster_time().0 + HOUR;
+        run_until(ledger, now);
+        back_up_in(ledger, series, now + 1);
+        let newest = ledger.newest_complete_backup(&client(0)).unwrap().clone();
+        let sequence = newest.commit.sequence;
+
+        let mut comparison = Comparison::default();
+        if let Some(base) = self.last_sequences.insert(series, sequence) {
+            comparison.losses.push(Loss { base, size: size(backup.lost) });
+            comparison.add_amount(Measure::EncryptedFiles, ChangeAmount { seen: backup.encrypted, unusual: 0 });
+        }
+        let coverage = Coverage { mounted: if backup.has_mount { vec![7] } else { Vec::new() }, emptied: Vec::new() };
+        let extent = Extent { size: size(backup.files), coverage };
+        let looks_attacked = SeriesChanges::before((records, ledger), &newest).looks_attacked(&MeasuredBackup {
+            sequence,
+            at: newest.at,
+            size: extent.size,
+            comparison: Some(&comparison),
+            is_released: false,
+            excluded: None,
+            adopts_new_defaults: false,
+        });
+        let findings = Findings { excluded: None, looks_attacked };
+        let SnapshotRecord { client, repository, .. } = newest;
+        self.machine.apply(if looks_attacked {
+            Command::RecordFindings { client, repository, sequence, extent, comparison, findings }
+        } else {
+            Command::RecordComparison { client, repository, sequence, extent, comparison }
+        });
+        self.machine.retain();
+        newest.id
+    }
+
+    fn listing(&self) -> Vec<SnapshotRecord> {
+        let Machine { ledger, records } = &self.machine;
+        let flags = HoldFlags::of(records, ledger, &client(0));
+        ledger.visible_snapshots(&client(0)).into_iter().map(|snapshot| flags.add_flags(snapshot.clone())).collect()
+    }
+
+    /// The snapshots of the last good state, oldest first. Fails unless the status dates it by the oldest held one.
+    #[track_caller]
+    fn last_good(&self) -> Vec<SnapshotId> {
+        let listing = self.listing();
+        let mut state = Moment::LastGood.newest_of_each_series(&listing);
+        state.reverse();
+        if let Some(held) = state.iter().find(|snapshot| snapshot.is_held()) {
+            assert_eq!(MachineVerdict::of(&self.health()).last_good.time(), Some(held.at));
+        }
+        state.iter().map(|snapshot| snapshot.id).collect()
+    }
+
+    fn health(&self) -> Health {
+        let Machine { ledger, records } = &self.machine;
+        let enrollment = ledger.enrollment(&client(0)).unwrap();
+        HealthJudge::default().health(records, ledger, enrollment, ledger.cluster_time()).unwrap().0
+    }
+
+    fn issue(&self) -> Option<HealthIssue> {
+        self.health().issues.into_iter().find(|issue| issue.kind == IssueKind::Held)
+    }
+}
+
+#[test]
+fn the_advice_leads_to_the_files_of_both_held_jobs() {
+    for version in ["0.8.0", "0.7.0"] {
+        let (mut desk, [main, shop]) = Desk::with_history(version, calm(90), calm(90));
+        desk.back_up("main", encrypted(90));
+        desk.back_up("shop", encrypted(90));
+        assert_eq!(desk.last_good(), [main, shop]);
+
+        let HealthIssue { text, advice, .. } = desk.issue().unwrap();
+        assert!(text.contains(&main.short()) && text.contains(&format!("{} (job shop)", shop.short())), "{text}");
+        let expected = if version == "0.8.0" {
+            "`nuthatch restore latest restored --at last-good` on it.".to_owned()
+        } else {
+            format!("`nuthatch restore {} restored` on it. Also restore {} (job shop)", main.short(), shop.short())
+        };
+        assert!(advice.contains(&expected), "{advice}");
+    }
+}
+
+#[test]
+fn a_missing_disk_is_restored_by_its_id() {
+    let (mut desk, [main, shop]) = Desk::with_history("0.8.0", Backup { has_mount: true, ..calm(90) }, calm(90));
+    desk.back_up("main", Backup { lost: 2, ..calm(88) });
+    let advice = desk.issue().unwrap().advice;
+    assert!(advice.contains(&format!("`nuthatch restore {} ", main.short())), "{advice}");
+
+    desk.back_up("shop", encrypted(90));
+    let HealthIssue { text, advice, .. } = desk.issue().unwrap();
+    assert!(text.contains(&shop.short()), "{text}");
+    assert!(advice.contains(&format!("last-good` on it. Also restore {} (job main)", main.short())), "{advice}");
+}
+
+#[test]
+fn a_disk_whose_files_have_moved_is_not_held() {
+    let (mut desk, _) = Desk::with_history("0.8.0", Backup { has_mount: true, ..calm(90) }, calm(3));
+    for _ in 0..2 {
+        desk.back_up("main", calm(90));
+        assert_eq!(desk.issue(), None);
+    }
+}
+
+#[test]
+fn no_advice_leads_to_files_that_were_encrypted_and_then_deleted() {
+    let (mut desk, [main, shop]) = Desk::with_history("0.7.0", calm(90), calm(3));
+    let attacked = desk.back_up("main", encrypted(90));
+    desk.back_up("main", Backup { lost: 90, ..calm(1) });
+    assert!(desk.listing().iter().any(|snapshot| snapshot.id == attacked && snapshot.is_held()));
+    assert_eq!(desk.last_good(), [main, shop]);
+    let advice = desk.issue().unwrap().advice;
+    assert!(advice.contains(&main.short()) && !advice.contains(&attacked.short()), "{advice}");
+}
+
+#[test]
+fn a_small_job_is_held_while_the_attack_that_has_reached_it_is() {
+    for attack in [encrypted(3), Backup { lost: 1, encrypted: 1, ..calm(3) }, Backup { lost: 3, ..calm(3) }] {
+        let (mut desk, [main, shop]) = Desk::with_history("0.8.0", calm(90), calm(3));
+        desk.back_up("shop", attack);
+        assert_eq!(desk.issue(), None);
+
+        desk.back_up("main", encrypted(90));
+        let [.., newest] = [(); 50].map(|()| [desk.back_up("main", calm(90)), desk.back_up("shop", calm(3))]);
+        assert_eq!(desk.last_good(), [main, shop]);
+
+        desk.machine.release();
+        assert_eq!(desk.last_good(), newest);
+        assert_eq!(desk.issue(), None);
+    }
+}
+
+#[test]
+fn a_job_that_changes_as_usual_stays_at_its_newest_snapshot() {
+    let dump = Backup { lost: 3, ..calm(3) };
+    for (usual, during_attack) in [(calm(3), Backup { lost: 1, ..calm(3) }), (dump, dump), (encrypted(3), encrypted(3))]
+    {
+        let (mut desk, [main, _]) = Desk::with_history("0.8.0", calm(90), usual);
+        desk.back_up("main", encrypted(90));
+        let newest = desk.back_up("shop", during_attack);
+        assert_eq!(desk.last_good(), [main, newest]);
+    }
+}
+
+#[test]
+fn long_after_a_loss_only_encrypted_files_hold_a_small_job() {
+    let (mut desk, [main, _]) = Desk::with_history("0.8.0", calm(90), calm(3));
+    desk.back_up("main", Backup { lost: 80, ..calm(10) });
+    for _ in 0..40 {
+        desk.back_up("shop", calm(3));
+    }
+    let edited = desk.back_up("shop", Backup { lost: 3, ..calm(3) });
+    assert_eq!(desk.last_good(), [main, edited]);
+    desk.back_up("shop", encrypted(3));
+    assert_eq!(desk.last_good(), [main, edited]);
+}
+
+#[test]
+fn a_series_that_begins_after_the_attack_is_no_part_of_the_last_good_state() {
+    let mut desk = Desk::new("0.8.0");
+    let [.., main] = [(); 3].map(|()| desk.back_up("main", calm(90)));
+    desk.back_up("main", encrypted(90));
+    desk.back_up("shop", calm(3));
+    desk.back_up("shop", calm(3));
+    assert_eq!(desk.last_good(), [main]);
+}
