@@ -103,10 +103,9 @@ async fn read_sizes(
 /// Turns the earlier snapshots that a search has found into losses. Held ones are found even if no manifest was read.
 fn larger_or_held_snapshots(search: &ShrinkageSearch<'_>, selected: &SnapshotRecord) -> Vec<DataLoss> {
     let kind_of = |earlier: &SnapshotRecord| {
-        let is_same_series = earlier.commit.series == selected.commit.series;
         if earlier.is_held() {
             LossKind::Held
-        } else if is_same_series && selected.looks_attacked() && !earlier.looks_attacked() {
+        } else if search.precedes_attack(earlier) {
             LossKind::Attacked
         } else {
             LossKind::Shrank

@@ -95,7 +95,7 @@ pub enum LossKind {
     Shrank,
     /// The backup after the earlier snapshot stored most of the data anew.
     Replaced,
-    /// The later snapshot looks attacked, and the earlier one is the last that does not.
+    /// The earlier snapshot is the last one before some that look attacked.
     Attacked,
 }
 

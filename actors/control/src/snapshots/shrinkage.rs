@@ -118,6 +118,7 @@ impl<'a> ShrinkageSearch<'a> {
         let doubling = std::iter::successors(Some(1_usize), |age| age.checked_mul(2));
         let mut ages: BTreeSet<usize> = doubling.take_while(|age| *age < oldest).chain([0, oldest]).collect();
         ages.extend(self.held_ages());
+        ages.extend(self.ages_before_shrinking());
         for age in self.much_larger_ages() {
             let newer = (0..age).rfind(|newer| self.contents_by_id.contains_key(&self.series[*newer].id)).unwrap_or(0);
             ages.insert(newer.midpoint(age));
@@ -139,11 +140,16 @@ impl<'a> ShrinkageSearch<'a> {
 
     /// The snapshots with data that the chosen one lacks: those of its own series first, and the newest first.
     pub fn finish(&self) -> Vec<&'a SnapshotRecord> {
-        let sudden = self.much_larger_ages().filter(|age| self.has_unconfirmed_loss_after(*age));
-        let ages: BTreeSet<usize> = sudden.chain(self.held_ages()).collect();
+        let ages: BTreeSet<usize> = self.ages_before_shrinking().chain(self.held_ages()).collect();
         let replaced =
             self.last_of_other_series.iter().copied().filter(|other| self.is_replaced(other)).take(limits::HOLDS_MAX);
         ages.into_iter().map(|age| self.series[age]).chain(replaced).collect()
+    }
+
+    /// Whether this is the last good snapshot of the chosen series before some that look attacked.
+    pub fn precedes_attack(&self, earlier: &SnapshotRecord) -> bool {
+        let is_attacked_next = self.series.windows(2).any(|pair| pair[1].id == earlier.id && pair[0].looks_attacked());
+        is_attacked_next && !earlier.looks_attacked()
     }
 
     /// Whether the chosen snapshot takes the place of the last one of another series, and is much smaller.
@@ -156,6 +162,16 @@ impl<'a> ShrinkageSearch<'a> {
         // sources are the policy's, because only an edit changes those.
         let is_deliberate = after.is_of_policy || self.continued_series.contains(&other.commit.series);
         (covers_all || (covers_some && !is_deliberate)) && before.shrinks_to(after, after.excluded)
+    }
+
+    /// The ages of the last snapshots before sudden losses. The last good one stands in for one that looks attacked,
+    /// unless that is held.
+    fn ages_before_shrinking(&self) -> impl Iterator<Item = usize> {
+        let last_good = |age: usize| {
+            let can_be_named = |age: &usize| self.series[*age].is_held() || !self.series[*age].looks_attacked();
+            (age..self.series.len()).find(can_be_named).unwrap_or(age)
+        };
+        self.much_larger_ages().filter(|age| self.has_unconfirmed_loss_after(*age)).map(last_good)
     }
 
     /// The ages of the snapshots that are held, or that were held when the chosen one was made.

@@ -196,14 +196,14 @@ fn every_command_and_page_shows_every_caution_from_every_source() {
     }
     put(&machine.file(0), "");
     machine.back_up_and_copy();
-    machine.expect(&[Keys, Kit, Copy], &Expected::loss(&["shrank"], &encrypted));
+    machine.expect(&[Keys, Kit, Copy], &Expected::loss(&["replaced"], &newest));
     machine.expect(&[Storage, StorageByKit], &Expected::loss(&["shrank", "replaced"], &encrypted));
 
     // A replacement takes over with a new kit, and backs up.
     let fleet = machine.fleet();
     let words = fs::read_to_string(fleet.path("kit")).unwrap();
     let recovered = recover(fleet, "new", &words, &["--new-kit", "--yes", "--to", &fleet.file("recovered")]).well();
-    assert_eq!(recovered["cautions"][0]["alternative"], encrypted, "{recovered}");
+    assert_eq!(recovered["cautions"][0]["alternative"], newest, "{recovered}");
     fleet.client("new", &["backup"]).well();
     let kinds = &["newer_unreadable", "shrank", "replaced"];
     machine.expect(
