@@ -107,21 +107,20 @@ impl MachineFacts<'_> {
 
     /// The restores that bring back the files of these snapshots. `first` is the one that the issue is about.
     fn restore_advice(&self, first: &HeldSnapshot, snapshots: &[&HeldSnapshot]) -> Option<HoldRestore> {
-        let loss_count = snapshots.iter().filter(|snapshot| !snapshot.reason.is_for_gap()).count();
-        let is_one_id_enough = loss_count == 0 || (loss_count == 1 && !self.policy.has_named_jobs());
+        let (for_gaps, for_losses): (Vec<_>, Vec<_>) =
+            snapshots.iter().copied().partition(|snapshot| snapshot.reason.is_for_gap());
+        let is_one_id_enough = for_losses.is_empty() || (for_losses.len() == 1 && !self.policy.has_named_jobs());
         let has_last_good = !is_older(self.report.map(|report| report.agent.as_str()), &LAST_GOOD_SINCE);
-
-        let mut by_id = snapshots.to_vec();
-        let id = if has_last_good && !is_one_id_enough {
-            by_id.retain(|snapshot| snapshot.reason.is_for_gap());
-            None
-        } else {
-            let leading = by_id.iter().find(|snapshot| snapshot.id == first.id).or(by_id.first())?.id;
-            by_id.retain(|snapshot| snapshot.id != leading);
-            Some(leading.short())
+        let describe = |snapshots: Vec<&HeldSnapshot>| {
+            snapshots.into_iter().take(limits::JOBS_MAX).map(|snapshot| self.id_with_job(snapshot)).collect()
         };
-        let further = by_id.iter().take(limits::JOBS_MAX).map(|snapshot| self.id_with_job(snapshot)).collect();
-        Some(HoldRestore { id, further })
+        if has_last_good && !is_one_id_enough {
+            return Some(HoldRestore { id: None, included: describe(for_losses), further: describe(for_gaps) });
+        }
+
+        let leading = snapshots.iter().find(|snapshot| snapshot.id == first.id).or(snapshots.first())?.id;
+        let further = snapshots.iter().copied().filter(|snapshot| snapshot.id != leading).collect();
+        Some(HoldRestore { id: Some(leading.short()), included: Vec::new(), further: describe(further) })
     }
 
     /// The short id of a snapshot, with its job if the machine has several.

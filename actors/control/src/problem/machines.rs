@@ -54,6 +54,8 @@ pub struct HoldDetails {
 pub struct HoldRestore {
     /// The short id of the snapshot to restore first, or `None` for the last good state.
     pub id: Option<String>,
+    /// The held snapshots in the last good state, if that is restored.
+    pub included: Vec<String>,
     /// The snapshots with files that this restore lacks.
     pub further: Vec<String>,
 }
@@ -62,6 +64,9 @@ impl HoldRestore {
     fn advice(&self) -> String {
         let cure = self.id.as_deref().map_or(Cure::RestoreLastGood, Cure::Restore);
         let mut advice = format!("To get the files back, run {cure} on it.");
+        if !self.included.is_empty() {
+            advice += &format!(" It will restore {}.", self.included.join(", "));
+        }
         if !self.further.is_empty() {
             advice += &format!(" Also restore {}, each to a new directory.", self.further.join(", "));
         }

@@ -106,7 +106,7 @@ fn of_backups() -> Vec<HealthIssue> {
 fn of_machines() -> Vec<HealthIssue> {
     let hold = |reason, revision| {
         let others = vec![format!("77c0aa12 of {}", AT.utc())];
-        let restore = Some(HoldRestore { id: None, further: vec!["77c0aa12 (job usb)".into()] });
+        let restore = Some(HoldRestore { id: None, included: Vec::new(), further: vec!["77c0aa12 (job usb)".into()] });
         HoldDetails { id: "3fa9bb34".into(), at: AT, reason, is_damaged: true, revision, others, restore }
     };
     let raise = format!("An admin can raise the quota with {}.", Cure::SetPolicy("client:laptop", "quota=4GB"));

@@ -137,7 +137,7 @@ fn the_advice_leads_to_the_files_of_both_held_jobs() {
         let HealthIssue { text, advice, .. } = desk.issue().unwrap();
         assert!(text.contains(&main.short()) && text.contains(&format!("{} (job shop)", shop.short())), "{text}");
         let expected = if version == "0.8.0" {
-            "`nuthatch restore latest restored --at last-good` on it.".to_owned()
+            format!("--at last-good` on it. It will restore {} (job main), {} (job shop).", main.short(), shop.short())
         } else {
             format!("`nuthatch restore {} restored` on it. Also restore {} (job shop)", main.short(), shop.short())
         };
@@ -155,7 +155,10 @@ fn a_missing_disk_is_restored_by_its_id() {
     desk.back_up("shop", encrypted(90));
     let HealthIssue { text, advice, .. } = desk.issue().unwrap();
     assert!(text.contains(&shop.short()), "{text}");
-    assert!(advice.contains(&format!("last-good` on it. Also restore {} (job main)", main.short())), "{advice}");
+    assert!(
+        advice.contains("last-good") && advice.contains(&format!("Also restore {} (job main)", main.short())),
+        "{advice}"
+    );
 }
 
 #[test]
