@@ -46,6 +46,10 @@ fn follow_refusal(fleet: &Fleet, state: &str) {
 
     let (_, command) = result["warnings"][0].as_str().unwrap().rsplit_once(": nuthatch ").unwrap();
     admin(fleet, command).well();
+    // The advised release is a preview, which names the jobs that it affects.
+    if state == "held" {
+        admin(fleet, &format!("{command} --yes")).well();
+    }
 }
 
 #[test]
