@@ -24,7 +24,7 @@ pub async fn newest_with_files<'a>(
 ) -> Result<Option<&'a SnapshotRecord>, RepoError> {
     let older = records.iter().copied().rev().skip_while(|record| record.id != empty.id).skip(1);
     let is_usable = |record: &&SnapshotRecord| {
-        record.commit.complete && !record.looks_attacked() && reader.can_share_context(record, empty)
+        record.commit.complete && !record.is_after_loss() && reader.can_share_context(record, empty)
     };
     let older: Vec<_> = older.filter(is_usable).take(SEARCHED_MAX).collect();
 

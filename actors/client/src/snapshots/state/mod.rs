@@ -251,7 +251,7 @@ impl MachineState {
         let mut older = Vec::new();
         let mut snapshots = Vec::new();
         for (record, snapshot) in self.records.iter().zip(&self.snapshots).skip(index + 1) {
-            if skips_attacked && record.looks_attacked() {
+            if skips_attacked && record.is_after_loss() {
                 continue;
             }
             older.push(record.clone());

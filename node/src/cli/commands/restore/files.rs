@@ -52,7 +52,7 @@ pub(super) async fn restore(
         let of_moment = session.catalog.filter().moment().snapshots(records.iter());
         other_series = newest_of_other_series(of_moment.into_iter().cloned().collect(), snapshot);
     }
-    other_series.retain(|other| !resolved.mentions(other) && !other.looks_attacked());
+    other_series.retain(|other| !resolved.mentions(other) && !other.is_after_loss());
     other_series.truncate(OTHERS_LISTED_MAX);
 
     let mut locked_reader = session.catalog.lock_reader().await?;
