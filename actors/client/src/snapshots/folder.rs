@@ -88,6 +88,11 @@ impl FolderSearch<'_> {
         state
     }
 
+    /// The moment of the state. It reads nothing.
+    pub fn moment(&self, reader: &dyn SnapshotReader) -> Moment {
+        self.candidates(&self.own_snapshots(reader)).0
+    }
+
     /// The reach of a snapshot that a page shows. If no newer one has all of `folder`, it stands for the newest state.
     #[env::boxed]
     pub async fn reach_on_page(&self, reader: &mut dyn SnapshotReader, folder: &Path) -> FolderReach {
@@ -148,7 +153,7 @@ impl FolderSearch<'_> {
         state: &mut FolderState,
     ) -> Result<(), RepoError> {
         let selected = reader.show(self.selected).await?;
-        state.folders = self.stored_folders(reader, &selected).await?;
+        state.folders = self.stored_folders(reader, &selected, &candidates).await?;
         let sources = PathRegion::of(repo::sources(&selected));
         let mut wanted = PathRegion::of(state.folders.clone());
         if self.reach == FolderReach::Completed {
@@ -166,8 +171,9 @@ impl FolderSearch<'_> {
 
         let roots: Vec<PathBuf> = wanted.roots().map(PathBuf::from).collect();
         let requested_jobs = Vec::from_iter(self.selected.commit.series.job());
-        let found =
-            StateSearch { newest_first: &candidates, requested_jobs, folders: Some(&roots) }.run(reader).await?;
+        let is_first_chosen = self.reach == FolderReach::Completed;
+        let search = StateSearch { newest_first: &candidates, is_first_chosen, requested_jobs, folders: Some(&roots) };
+        let found = search.run(reader).await?;
         for (record, error) in found.unreadable {
             let is_superseded = covers_all && is_older(&record) && is_same_job(&record, self.selected);
             if !is_superseded && found.job_choice.reason_to_leave_out(&record).is_none() {
@@ -192,18 +198,24 @@ impl FolderSearch<'_> {
         Ok(())
     }
 
-    /// The folders as the selected snapshot spells them. A single file needs no search, because it has one version.
+    /// The folders as the selected snapshot spells them. A single file needs no search, unless a held snapshot may
+    /// have a better version.
     async fn stored_folders(
         &self,
         reader: &mut dyn SnapshotReader,
         selected: &Snapshot,
+        candidates: &[SnapshotRecord],
     ) -> Result<Vec<PathBuf>, RepoError> {
         let view = view_of(reader, self.selected).await?;
         let mut folders = Vec::new();
         for folder in self.folders {
             folders.push(Box::pin(repo::stored_spelling(&view, selected, folder)).await?);
         }
-        if let [only] = &folders[..] {
+        let newest_of_series = Moment::Now.newest_of_each_series(candidates.iter().rev());
+        let is_other_held = newest_of_series.iter().any(|other| other.id != selected.id && other.is_held_for_loss());
+        if let [only] = &folders[..]
+            && !is_other_held
+        {
             match view.require_entry(selected, only).await {
                 Ok(entry) if matches!(entry.what, EntryContent::Directory { .. }) => {}
                 Err(error) if error.kind == RepoErrorKind::Retry => return Err(error),
@@ -219,7 +231,11 @@ impl FolderSearch<'_> {
         let scope = SelectionScope::of(self.records);
         let focus = if let [only] = self.folders { Some(only.as_path()) } else { None };
         let mut cautions = Vec::new();
-        for part in parts.iter().filter(|part| part.record.commit.series != self.selected.commit.series) {
+        // The cautions of the selected snapshot cover its series, except for an attack that it has got over.
+        let is_checked = |part: &&StateLayer| {
+            part.record.commit.series != self.selected.commit.series || part.record.is_after_loss()
+        };
+        for part in parts.iter().filter(is_checked) {
             cautions.extend(Box::pin(losses::find_cautions(reader, &scope, &part.record, focus)).await);
         }
         cautions
@@ -235,12 +251,25 @@ impl FolderState {
     /// Leaves the paths of the other series alone, and lists their parts as left out. The selected snapshot supplies
     /// its own version of everything else.
     pub fn leave_out_parts(&mut self, selected: &SnapshotRecord) {
-        let mut region = PathRegion::of(["/".into()]);
-        for part in self.parts.drain(..).filter(|part| part.record.commit.series != selected.commit.series) {
-            region = region.minus(&part.region);
-            self.left_out.push(part);
+        let of_other_series = self.parts.drain(..).filter(|part| part.record.commit.series != selected.commit.series);
+        self.left_out.extend(of_other_series);
+        let all = PathRegion::of(["/".into()]);
+        let rest = self.left_out.iter().fold(all, |rest, part| rest.minus(&part.region));
+        self.selected_region = (!self.left_out.is_empty()).then(|| Arc::new(rest));
+    }
+
+    /// Returns the snapshot of the only part if that has all of the folders, and makes it the selected one.
+    pub fn take_only_part(&mut self) -> Option<SnapshotRecord> {
+        if self.parts.len() != 1 || !self.is_selected_unused() {
+            return None;
         }
-        self.selected_region = self.selected_region.take().map(|_| Arc::new(region));
+        self.selected_region = None;
+        self.parts.pop().map(|part| part.record)
+    }
+
+    fn is_selected_unused(&self) -> bool {
+        let is_unused = |region: &Arc<PathRegion>| !self.folders.iter().any(|folder| region.overlaps(folder));
+        !self.parts.is_empty() && self.selected_region.as_ref().is_some_and(is_unused)
     }
 
     /// The searched folders that a part overlaps, relative to `start`. It is empty if one of them is `start` itself.
@@ -259,13 +288,17 @@ impl FolderState {
             let mut request = RestoreRequest { snapshot: part.record.clone(), ..whole.clone() };
             request.options.selection.paths = self.folders_of(part, &start);
             request.options.selection.region = Some(part.region.clone());
-            if self.keeps_existing {
+            // The job's own backup could not read that path, so the live file is its only newer version.
+            let fills_gap = is_same_job(&part.record, &whole.snapshot) && part.record.at < whole.snapshot.at;
+            if self.keeps_existing || fills_gap {
                 request.options.overwrite = OverwritePolicy::Never;
             }
             requests.push(request);
         }
         whole.options.selection.region = self.selected_region.clone();
-        requests.insert(0, whole);
+        if !self.is_selected_unused() {
+            requests.insert(0, whole);
+        }
 
         // Only an empty target gets the attributes of the start, and the list of accounts decides all later owners.
         let lacks = |request: &RestoreRequest, path: &Path| {

@@ -90,3 +90,40 @@ async fn restore_of_several_snapshots_fails_if_any_one_does() {
     catalog.restore(requests(["/home", "/gone"], "d"), Arc::default(), cancel()).await.unwrap_err();
     assert_eq!(catalog.restore(requests(["/home", "/home"], "e"), Arc::default(), cancel()).await.unwrap().files, 2);
 }
+
+/// The snapshots and the overwrite policies of a restore of `folder` from the newest snapshot.
+async fn restored_from(history: &mut History, folder: &str, filter: &SnapshotFilter) -> Vec<(u64, OverwritePolicy)> {
+    let records = history.listed.clone();
+    let selected = records.last().unwrap();
+    let folders = [folder.into()];
+    let search = FolderSearch { records: &records, filter, selected, folders: &folders, reach: FolderReach::Latest };
+    let mut whole = request(selected, folder, "/out");
+    whole.options.overwrite = OverwritePolicy::Always;
+    let position = |request: &RestoreRequest| records.iter().position(|record| *record == request.snapshot).unwrap();
+    let requests = search.run(history).await.split_request(whole);
+    requests.iter().map(|request| (position(request) as u64, request.options.overwrite)).collect()
+}
+
+#[tokio::test]
+async fn held_snapshot_wins_over_a_newer_one_of_the_job_around_it() {
+    use OverwritePolicy::Always;
+    let mut history = History::with_files(&["/home/docs/file", "/home/work/file"]);
+    history.back_up_in(series(1, "work"), true, &["/home/work"]).await;
+    history.back_up_in(series(1, "work"), true, &["/home/work"]).await;
+    history.back_up_in(series(1, "main"), true, &["/home"]).await;
+    history.listed[0].more.set(SnapshotRecord::HELD, &());
+
+    let last_good = SnapshotFilter { is_last_good: true, ..SnapshotFilter::default() };
+    assert_eq!(restored_from(&mut history, "/home", &last_good).await, [(2, Always), (0, Always)]);
+    assert_eq!(restored_from(&mut history, "/home/work/file", &last_good).await, [(0, Always)]);
+    assert_eq!(restored_from(&mut history, "/home", &SnapshotFilter::default()).await, [(2, Always)]);
+}
+
+#[tokio::test]
+async fn older_snapshot_of_the_same_job_replaces_no_file() {
+    let mut history = History::with_files(&["/home/docs/file", "/home/old/file"]);
+    history.back_up_in(series(1, "main"), true, &["/home/old"]).await;
+    history.back_up_in(series(2, "main"), true, &["/home/docs"]).await;
+    let requests = restored_from(&mut history, "/home", &SnapshotFilter::default()).await;
+    assert_eq!(requests, [(1, OverwritePolicy::Always), (0, OverwritePolicy::Never)]);
+}

@@ -76,23 +76,6 @@ impl SnapshotFilter {
     }
 }
 
-impl Moment {
-    /// The moment for which a snapshot stands. The newest of a series stands for now, and its last good one for the
-    /// last good state, so that the other jobs are not taken back to its time.
-    pub fn of_snapshot(listed: &[&SnapshotRecord], snapshot: &SnapshotRecord) -> Self {
-        let newest = Self::Now.newest_of_each_series(listed.iter().copied());
-        let last_good = Self::LastGood.newest_of_each_series(listed.iter().copied());
-        let is_among = |snapshots: &[&SnapshotRecord]| snapshots.iter().any(|other| other.id == snapshot.id);
-        if last_good != newest && is_among(&last_good) {
-            Self::LastGood
-        } else if is_among(&newest) {
-            Self::Now
-        } else {
-            Self::At(snapshot.taken_at())
-        }
-    }
-}
-
 /// Sorts snapshots from the order of their commits into the order in which they were taken.
 ///
 /// Only imported snapshots move. The others keep their order even if a clock was set back between them.

@@ -33,6 +33,15 @@ impl Moment {
         snapshots
     }
 
+    /// The moment for which a snapshot stands. The newest of a series stands for now, and its last good one for the
+    /// last good state, so that the other jobs are not taken back to its time.
+    pub fn of_snapshot(listed: &[&SnapshotRecord], snapshot: &SnapshotRecord) -> Self {
+        let is_last_at = |moment: &Self| {
+            moment.newest_of_each_series(listed.iter().copied()).iter().any(|last| last.id == snapshot.id)
+        };
+        [Self::Now, Self::LastGood].into_iter().find(is_last_at).unwrap_or(Self::At(snapshot.taken_at()))
+    }
+
     /// The last complete snapshot of each series at this moment, the newest first.
     pub fn newest_of_each_series<'a>(
         self,

@@ -196,9 +196,10 @@ impl<'a> LastState<'a> {
     /// Whether older snapshots of a series than those considered so far may supply a path. A caller that has passed
     /// only the newest of each series needs no others unless this holds.
     pub fn lacks_part_of(&self, series: &SeriesId) -> bool {
-        self.scopes.get(series).is_none_or(|scope| {
-            !scope.missing_source_digests.is_empty() || !scope.region.minus(&self.covered).is_empty()
-        })
+        let uncovered = PathRegion::of([PathBuf::from("/")]).minus(&self.covered);
+        // A missing source may be anywhere.
+        let scope = self.scopes.get(series).filter(|scope| scope.missing_source_digests.is_empty());
+        !scope.map_or_else(|| uncovered.clone(), |scope| scope.region.intersection(&uncovered)).is_empty()
     }
 
     /// The snapshots whose damaged directories may hide files that another job has excluded, by their positions.

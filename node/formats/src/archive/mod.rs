@@ -235,6 +235,7 @@ impl SnapshotExport {
             ));
         }
         archive.walk.limit_to(region.clone());
+        archive.queued_entries.retain(|(path, _)| region.as_ref().is_none_or(|region| region.overlaps(path)));
         archive.parts = ArchiveParts::new(region, parts);
         self
     }

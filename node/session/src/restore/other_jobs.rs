@@ -13,7 +13,7 @@ use protocol::{
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
-use repo::RepoError;
+use repo::{RepoError, RepoErrorKind};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -95,7 +95,11 @@ impl ResolvedFolders {
             selection.cautions.retain(|caution| !matches!(caution, SnapshotCaution::PathPartlyInNewer(_)));
             selection.cautions.append(&mut state.cautions);
         } else if records.iter().any(|other| !is_same_job(other, selected)) {
-            unread = tokio::time::timeout(ADVICE_TIMEOUT, search.run(&mut **reader)).await.unwrap_or_default();
+            unread.moment = search.moment(&**reader);
+            match tokio::time::timeout(ADVICE_TIMEOUT, search.run(&mut **reader)).await {
+                Ok(found) => unread = found,
+                Err(_) => unread.error = Some(RepoError::new(RepoErrorKind::Retry, "the storage does not answer")),
+            }
             unread.parts.retain(|part| !is_same_job(&part.record, selected));
             // One warning names them all, and the restore that it advises gives their commands.
             if !unread.parts.is_empty() {
@@ -103,7 +107,8 @@ impl ResolvedFolders {
             }
         }
 
-        let snapshot = session.cautions.accept(selection, &address.snapshot);
+        let selected = session.cautions.accept(selection, &address.snapshot);
+        let snapshot = state.take_only_part().unwrap_or(selected);
         Ok(Self { snapshot, folders, is_whole, state, unread })
     }
 
@@ -124,7 +129,7 @@ impl ResolvedFolders {
         for warning in state_warnings(&self.state) {
             session.cautions.show_worded(warning);
         }
-        if self.unread.parts.is_empty() {
+        if self.unread.parts.is_empty() && self.unread.error.is_none() {
             return;
         }
 
@@ -138,8 +143,8 @@ impl ResolvedFolders {
         }
         let describe = |part: &StateLayer| format!("{} has {}", named_job(part), named_paths(part));
         let mut parts: Vec<String> = self.unread.parts.iter().take(PATHS_NAMED_MAX).map(describe).collect();
-        if self.unread.parts.len() > parts.len() {
-            parts.push("further snapshots have more".into());
+        if self.unread.parts.len() > parts.len() || self.unread.error.is_some() {
+            parts.push("other snapshots may have more".into());
         }
         let text = format!(
             "Snapshot {} is of one job only: {}. To get the files of all jobs, {}.",
@@ -199,49 +204,66 @@ fn unchecked_warning(error: &RepoError) -> CautionWording {
     CautionWording { kind: "other_job_unreadable", level: CautionLevel::Warning, text, alternative: None }
 }
 
-/// The values of `--path` that select exactly a part below `start`, unless there are too many.
+/// The values of `--path` that select exactly a part below `start`, unless there are too many. No paths can select a
+/// part that has another snapshot's paths inside it.
 pub fn exact_paths(part: &StateLayer, start: &Path) -> Option<Vec<PathBuf>> {
+    if part.region.roots().any(|root| part.region.has_border_below(root)) {
+        return None;
+    }
     let depth = start.components().count();
     let roots = part.region.roots().filter(|root| *root != start).take(PATHS_ADVISED_MAX + 1);
     let paths: Vec<PathBuf> = roots.map(|root| root.components().skip(depth).collect()).collect();
     (paths.len() <= PATHS_ADVISED_MAX).then_some(paths)
 }
 
-/// The warning for one of `parts`, with the command that adds it to a restore of `start` into `target`.
-pub fn lacking_with_command(
-    parts: &FolderState,
-    part: &StateLayer,
-    start: Option<&Path>,
-    target: &Path,
-    overwrite: OverwriteMode,
-    deletes: bool,
-) -> CautionWording {
-    let id = part.record.id.short();
-    let mut restore = match start {
-        Some(start) => command!("nuthatch restore {}:{} {}", id, ShellWord::path(start), ShellWord::path(target)),
-        None => command!("nuthatch restore {} {}", id, ShellWord::path(target)),
-    };
-    let start = start.unwrap_or(Path::new("/"));
-    let (paths, overwrite, caveat) = match exact_paths(part, start) {
-        Some(paths) => {
-            if deletes {
-                restore = restore.words("--delete");
-            }
-            (paths, overwrite, "")
-        }
-        None => {
-            let caveat = " That also brings back the files that were deleted since that snapshot.";
-            (parts.folders_of(part, start), OverwriteMode::Never, caveat)
-        }
-    };
-    for path in &paths {
-        restore = restore.words("--path").arg(ShellWord::path(path));
-    }
-    if let Some(mode) = overwrite.to_possible_value() {
-        restore = restore.words("--overwrite").arg(mode.get_name());
-    }
+/// The options of a restore that the command for a left-out part repeats.
+pub struct RepeatedRestore<'a> {
+    /// The path of the address.
+    pub start: Option<&'a Path>,
+    /// The destination.
+    pub target: &'a Path,
+    /// The value of `--overwrite`.
+    pub overwrite: OverwriteMode,
+    /// Whether it has `--delete`.
+    pub deletes: bool,
+    /// The values of `--include`.
+    pub include: &'a [String],
+    /// The values of `--exclude`.
+    pub exclude: &'a [String],
+}
 
-    let warning = lacking_warning(part);
-    let text = format!("{} To restore that too, run {restore}.{caveat}", warning.text);
-    CautionWording { text, alternative: None, ..warning }
+impl RepeatedRestore<'_> {
+    /// Warns of a part of `state` that is left out, and gives the command that adds it.
+    pub fn warn_of(&self, session: &ReaderSession, state: &FolderState, part: &StateLayer) {
+        let id = part.record.id.short();
+        let target = ShellWord::path(self.target);
+        let mut restore = match self.start {
+            Some(start) => command!("nuthatch restore {}:{} {}", id, ShellWord::path(start), target),
+            None => command!("nuthatch restore {} {}", id, target),
+        };
+        let start = self.start.unwrap_or(Path::new("/"));
+        let exact = exact_paths(part, start);
+        // An inexact command also selects the paths of newer snapshots, so it must not replace or delete anything.
+        let overwrite = if exact.is_some() { self.overwrite } else { OverwriteMode::Never };
+        let caveat = if exact.is_some() { "" } else { " That keeps existing files, and may bring back deleted ones." };
+        if self.deletes && exact.is_some() {
+            restore = restore.words("--delete");
+        }
+        for path in exact.unwrap_or_else(|| state.folders_of(part, start)) {
+            restore = restore.words("--path").arg(ShellWord::path(&path));
+        }
+        for (option, patterns) in [("--include", self.include), ("--exclude", self.exclude)] {
+            for pattern in patterns {
+                restore = restore.words(option).arg(pattern.as_str());
+            }
+        }
+        if let Some(mode) = overwrite.to_possible_value() {
+            restore = restore.words("--overwrite").arg(mode.get_name());
+        }
+
+        let warning = lacking_warning(part);
+        let restore = session.cautions.with_reader_options(restore);
+        let text = format!("{} To restore that too, run {restore}.{caveat}", warning.text);
+        session.cautions.show_worded(CautionWording { text, alternative: None, ..warning });
+    }
 }

@@ -138,7 +138,11 @@ impl CautionReporter {
 
     /// The advice to run a restore that reads the same snapshots as this command.
     pub(crate) fn advise(&self, restore: AdvisedCommand) -> String {
-        format!("run {} with an empty directory", restore.words(&self.reader_options).as_written())
+        format!("run {} with an empty directory", self.with_reader_options(restore))
+    }
+
+    pub(crate) fn with_reader_options(&self, command: AdvisedCommand) -> AdvisedCommand {
+        command.words(&self.reader_options).as_written()
     }
 
     /// Shows a caution unless it repeats an earlier one. `advice` says how to get the files of an alternative snapshot.

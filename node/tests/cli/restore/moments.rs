@@ -13,6 +13,7 @@ use crate::{
         host::isolated,
         trees::{assert_same_content, copy_tree, files_below, noise, put_noise, restored_path},
     },
+    web::fleet_page::Web,
 };
 
 fn kinds(done: &Value) -> Vec<&str> {
@@ -137,4 +138,34 @@ fn restore_says_what_its_moment_lacks() {
     back_up(&fleet, "all");
     restore("latest", "source/work", "work");
     assert_eq!(fs::read_to_string(fleet.path("work/draft/one")).unwrap(), "new");
+}
+
+#[test]
+#[ignore = "variation"]
+fn newer_job_inside_a_folder_is_downloaded_once_and_spared_by_delete() {
+    let fleet = machine_with_shop();
+    fleet.set("cluster", &["--job", "hourly", &format!("sources={}", fleet.file("source/work"))]);
+    for name in ["source/work/note", "source/shop/orders", "source/letter"] {
+        put(&fleet.path(name), "old");
+    }
+    back_up(&fleet, "shop");
+    let main = back_up(&fleet, "main");
+    put(&fleet.path("source/work/added"), "new");
+    back_up(&fleet, "hourly");
+
+    let mut command = nuthatch();
+    command.args(["web", "--json", "--home", &fleet.file("none"), "--data-dir", &fleet.file("a")]);
+    let web = Web::start_my_backups(command);
+    let source = fleet.file("source");
+    let archive = web.get(&format!("/restore/download/tar?snapshot={main}&path={source}&pick=work"));
+    assert_eq!(["work/\0", "work/added\0"].map(|name| archive.body.matches(name).count()), [1, 1]);
+
+    for name in ["source/extra", "source/work/extra"] {
+        put(&fleet.path(name), "later");
+    }
+    let address = format!("latest:{source}");
+    let done = fleet.client("a", &["restore", &address, &source, "--overwrite", "always", "--delete", "--yes"]);
+    assert_eq!((done.code, kinds(&done.json())), (3, vec!["part_in_other_job"; 2]));
+    let exists = |name: &str| fleet.path("source").join(name).exists();
+    assert_eq!(["extra", "work/extra", "work/added", "shop/orders"].map(exists), [false, true, true, true]);
 }

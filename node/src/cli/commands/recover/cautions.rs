@@ -2,15 +2,15 @@
 
 use actors_client::UnfinishedRecovery;
 use actors_client::snapshots::{LeftOutReason, StateLayer};
-use control::advice::Cure;
+use control::{advice::Cure, snapshots::Moment};
 use node_host::{
     human,
-    text::{escape_controls, safe_path},
+    text::{escape_controls, safe_path, shell_word},
 };
 use node_session::{
     advice::ShellWord,
     command,
-    selection::{CautionLevel, CautionWording},
+    selection::{CautionLevel, CautionWording, moment::at_value},
 };
 use protocol::{
     ids::SnapshotId,
@@ -70,13 +70,14 @@ pub fn same_stream(record: &SnapshotRecord, job: &JobName, path: &str) -> Cautio
     CautionWording { alternative: Some(record.id), ..warning("same_stream", text) }
 }
 
-pub fn left_out(layer: &StateLayer, job: &str, reason: &LeftOutReason) -> CautionWording {
+pub fn left_out(layer: &StateLayer, job: &str, reason: &LeftOutReason, moment: Moment) -> CautionWording {
+    let at = at_value(moment).map(|value| format!(" --at {}", shell_word(&value))).unwrap_or_default();
     let why = match reason {
         LeftOutReason::WaitsFor(path) => format!("waits for {}", safe_path(path)),
         LeftOutReason::Removed => "is no longer in the policy".into(),
     };
     let text = format!(
-        "The job {job} {why}, so it is restored only with --with-job {job}. It has {} in {}.",
+        "The job {job} {why}, so it is restored only with --with-job {job}{at}. It has {} in {}.",
         paths_text(layer.region.roots()),
         snapshot_label(&layer.record)
     );

@@ -1,6 +1,7 @@
 //! `nuthatch recover`: takes over the client of a lost machine with its kit or a token, and restores its files.
 
 mod agent;
+mod args;
 mod cautions;
 mod destination;
 mod files;
@@ -17,33 +18,29 @@ mod takeover;
 use std::collections::BTreeSet;
 
 use actors_client::{Client, SnapshotReader as _, UnfinishedRecovery};
-use control::{escrow::EscrowConsent, snapshots::Moment};
+use control::escrow::EscrowConsent;
 use env::Env;
 use node_host::text::safe_path;
 use node_session::{
     command,
     error::{CliError, CommandExit},
-    keys::{custody::MachineOwner, new_keys, new_keys::NewKeysReport},
+    keys::{new_keys, new_keys::NewKeysReport},
     lookup::choose,
-    options::{
-        args::DataArgs,
-        paths, patterns,
-        value_parsers::{address_or_url, job_name},
-    },
+    options::{paths, patterns},
     restore::{other_jobs::RestoredPart, target, target::OverwriteMode},
     selection::{CautionReporter, moment::TypedMoment, require_job},
     session::{ClientSession, client_env},
-    terminal::{input, json_help, output::CommandOutput},
+    terminal::{input, output::CommandOutput},
 };
 use protocol::{
     ids::SnapshotId,
-    job::JobName,
     path::{Path, PathBuf},
 };
 use repo::{RestoreOptions, RestoreSelection};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+pub use self::args::RecoverArgs;
 use self::{
     destination::RecoveryDestination,
     files::{RecoveryRestore, RestoredSnapshot},
@@ -53,108 +50,6 @@ use self::{
     secret::TakeoverSecret,
     takeover::{TakeoverOutcome, take_over},
 };
-
-/// Replace a lost machine, using its kit, a recovery key or escrow.
-///
-/// Without arguments, a terminal asks for the line from the page's "Replace this machine", for a folder and for the
-/// fifteen words of the recovery key. It restores the files there, and starts the agent once you have moved them.
-///
-/// This machine takes over the lost machine's client, with its name, tags and snapshots, and the old keys stop working.
-/// You need no token and no admin, only the kit and the address of an orchestrator, which is printed on the kit's page.
-///
-/// Without the kit, give an admin's recovery token with --token-file. Then type the recovery key, or give the file from
-/// `escrow recover` with --kit-file. The machine gets a new recovery kit.
-///
-/// With --to, the command also restores the machine's last state: each path from the newest snapshot that covered it.
-/// Files keep their absolute paths below that directory, and the paths given with --first are restored before the rest.
-/// A job that has `wait_for`, or that the policy no longer has, is only listed unless you name it with --with-job.
-///
-/// After ransomware, add --at last-good. If no hold has noticed the attack, give --at a time before it. While a hold is
-/// open, a terminal proposes the last good state unless you give --yes.
-///
-/// Unless you give --yes, the command asks before it takes over the client, and again after it has listed the snapshots
-/// that it will restore.
-///
-/// If it is interrupted or cannot restore everything, run it again. It continues with the same snapshots, compares the
-/// files that it has written, and keeps those that were edited since. Until it has finished or you give --abandon, the
-/// machine has a health issue and those snapshots do not expire.
-#[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<choose::PreviewJson<RecoverReport>>("\
-Examples:
-  nuthatch recover
-  nuthatch recover --orchestrator one.example.org:7300 --to /srv/back
-  nuthatch recover --orchestrator one.example.org:7300 --kit-file kit \\
-    --to / --overwrite if-changed --exclude /etc --exclude /var \\
-    --first /home/ann/thesis --yes
-  nuthatch recover --token-file token --to /srv/back
-  nuthatch recover --token-file token --to /srv/back --at last-good
-
-If no orchestrator is left: nuthatch restore --kit-file - --from-storage"))]
-pub struct RecoverArgs {
-    /// The address of an orchestrator. May be given several times.
-    #[arg(long = "orchestrator", value_name = "HOST:PORT", value_parser = address_or_url)]
-    orchestrators: Vec<String>,
-    /// Read the recovery kit, or with a token the keys from escrow, from this file instead of the terminal or standard
-    /// input.
-    #[arg(long, value_name = "FILE", default_value = "-", hide_default_value = true)]
-    kit_file: std::path::PathBuf,
-    /// Use the recovery token in this file, together with a recovery key or keys from escrow.
-    #[arg(long, value_name = "FILE")]
-    token_file: Option<std::path::PathBuf>,
-    /// Restore below this directory. It is created if it does not exist. With /, files return to their original
-    /// locations, also on Windows.
-    #[arg(long, value_name = "DEST")]
-    to: Option<std::path::PathBuf>,
-    /// Restore the machine as it was at this time: 2026-01-31, "2026-01-31 14:30", yesterday, or 3d for three days ago.
-    /// `last-good` takes each job from before a loss that a hold has noticed.
-    #[arg(long, value_name = "TIME", value_parser = TypedMoment::parse)]
-    at: Option<TypedMoment>,
-    /// Restore this absolute path of the old machine first. May be given several times.
-    #[arg(long, value_name = "PATH", value_parser = paths::parser(), requires = "to")]
-    first: Vec<PathBuf>,
-    /// Also restore this job, although it has `wait_for` or is no longer in the policy. May be given several times.
-    #[arg(long = "with-job", value_name = "NAME", requires = "to", value_parser = job_name)]
-    with_jobs: Vec<JobName>,
-    /// When to overwrite files that already exist in DEST.
-    #[arg(long, value_name = "WHEN", value_enum, ignore_case = true, requires = "to")]
-    overwrite: Option<OverwriteMode>,
-    /// Skip files that match this gitignore pattern. May be given several times.
-    #[arg(long, value_name = "PATTERN", requires = "to")]
-    exclude: Vec<String>,
-    /// Restore owners by numeric user and group id instead of by name. A restore that includes /etc/passwd always does
-    /// this.
-    #[arg(long, requires = "to")]
-    numeric_owners: bool,
-    /// As root, restore into directories whose owner or permissions differ from the snapshot, even where another
-    /// user could have swapped them. Use it only if nobody else is working in DEST.
-    #[arg(long, requires = "to")]
-    trust_directories: bool,
-    /// DEST is the root directory of a Linux system that will boot: also put the client's keys into it.
-    #[arg(long, requires = "overwrite")]
-    new_system: bool,
-    /// Also create a new recovery kit. Use this if someone else may have the current one.
-    #[arg(long)]
-    new_kit: bool,
-    /// The owner of this machine. Default: personal, which uses no escrow key until you consent here. The replacement
-    /// of a company machine has no default, and a terminal asks.
-    #[arg(long, value_enum, ignore_case = true)]
-    owner: Option<MachineOwner>,
-    /// End an unfinished recovery without restoring the remaining files. This needs no kit, and changes no restored
-    /// file.
-    #[arg(long, conflicts_with_all = ["to", "at", "token_file", "new_kit", "owner"])]
-    abandon: bool,
-    /// Recover without asking.
-    #[arg(long)]
-    yes: bool,
-    /// Whether a terminal has asked for the token and the destination.
-    #[arg(skip)]
-    is_guided: bool,
-    /// The moment that --at meant when the command started.
-    #[arg(skip)]
-    moment: Option<Moment>,
-    #[command(flatten)]
-    data: DataArgs,
-}
 
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]

@@ -58,7 +58,7 @@ pub(super) async fn restore(
     let mut locked_reader = session.catalog.lock_reader().await?;
     let reader = &mut **locked_reader;
     let job_names = read_job_names(reader, &other_series).await;
-    warn_of_running_system(reader, args, snapshot, target, output).await;
+    warn_of_running_system(reader, args, &resolved, target, output).await;
     // With --delete, the parent must not become the target, because the user has not named its other files.
     let target = if args.source.path.as_deref() == Some(target) && !args.delete {
         target::original_directory(reader, snapshot, target).await

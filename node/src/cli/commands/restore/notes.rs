@@ -7,14 +7,14 @@ use node_session::{
     reader::ReaderSession,
     render::run_result::note_never_saved,
     restore::{
-        other_jobs::{self, ResolvedFolders},
+        other_jobs::{RepeatedRestore, ResolvedFolders},
         target::OverwriteMode,
     },
     selection::{CautionLevel, CautionWording},
     terminal::output::CommandOutput,
 };
 use protocol::{path::Path, replicated::SnapshotRecord};
-use repo::RestoreOutcome;
+use repo::{PathRegion, RestoreOutcome};
 
 use super::{RestoreArgs, report::snapshot_label};
 use crate::cli::commands::running_system;
@@ -23,7 +23,7 @@ use crate::cli::commands::running_system;
 pub(super) async fn warn_of_running_system(
     reader: &mut dyn SnapshotReader,
     args: &RestoreArgs,
-    snapshot: &SnapshotRecord,
+    resolved: &ResolvedFolders,
     target: &Path,
     output: CommandOutput,
 ) {
@@ -32,9 +32,11 @@ pub(super) async fn warn_of_running_system(
     // The restore itself reports a snapshot that cannot be read.
     if is_whole
         && running_system::is_at_risk(target, args.overwrite, &args.exclude)
-        && let Ok(shown) = reader.show(snapshot).await
+        && let Ok(shown) = reader.show(&resolved.snapshot).await
     {
-        running_system::warn(|file| repo::sources(&shown).any(|source| file.starts_with(&source)), output);
+        let sources = PathRegion::of(repo::sources(&shown));
+        let restored = resolved.state.parts.iter().fold(sources, |restored, part| restored.union(&part.region));
+        running_system::warn(|file| restored.contains(file), output);
     }
 }
 
@@ -49,9 +51,16 @@ pub(super) fn warn_of_other_jobs(
     resolved.warn(session, start, &args.paths);
     // This restore may have written an older version of a part.
     let overwrite = args.overwrite.unwrap_or(OverwriteMode::IfNewer);
+    let repeated = RepeatedRestore {
+        start,
+        target,
+        overwrite,
+        deletes: args.delete,
+        include: &args.include,
+        exclude: &args.exclude,
+    };
     for (state, part) in resolved.left_out() {
-        let warning = other_jobs::lacking_with_command(state, part, start, target, overwrite, args.delete);
-        session.cautions.show_worded(warning);
+        repeated.warn_of(session, state, part);
     }
     // Patterns may have ruled out a part, but they say nothing about a snapshot that cannot be read.
     let has_patterns = !args.include.is_empty() || !args.exclude.is_empty();

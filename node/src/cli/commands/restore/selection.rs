@@ -24,6 +24,13 @@ pub(super) async fn select_folders(
     // The snapshot's exclusions decide what is deleted, and they say nothing about the files of another job.
     if args.delete {
         resolved.state.leave_out_parts(&resolved.snapshot);
+        if let Some(error) = resolved.state.error.clone() {
+            let id = resolved.snapshot.id.short();
+            return Err(CliError::from(error).hint(format!(
+                "Nothing was changed, because --delete must spare the files of other jobs, and one of their snapshots \
+                 cannot be read. To go by one snapshot alone, name {id} in place of `latest`."
+            )));
+        }
     }
 
     announce(session, &resolved.snapshot, output).await?;

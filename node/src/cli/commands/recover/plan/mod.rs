@@ -75,13 +75,13 @@ impl RecoveryPlan {
         }
 
         let requested_jobs = requested.iter().filter_map(JobName::id).collect();
-        let search = StateSearch { newest_first: &newest_first, requested_jobs, folders: None };
+        let search = StateSearch { newest_first: &newest_first, is_first_chosen: false, requested_jobs, folders: None };
         plan.state = search.run(client).await.map_err(|error| {
             CliError::from(error)
                 .hint("This machine has taken over the client, but no file was restored. Run this again to continue.")
         })?;
         plan.note_unreadable();
-        plan.note_left_out();
+        plan.note_left_out(moment.unwrap_or_default());
         plan.require_layers()?;
 
         let own: Vec<_> = all.into_iter().filter(|snapshot| snapshot.client == client.enrollment().client).collect();
@@ -104,11 +104,11 @@ impl RecoveryPlan {
         }
     }
 
-    fn note_left_out(&mut self) {
+    fn note_left_out(&mut self, moment: Moment) {
         let names: JobNames = self.state.snapshots.iter().filter_map(job_of).collect();
         for (layer, reason) in &self.state.left_out {
             let job = names.label(&layer.record);
-            self.notes.push(cautions::left_out(layer, &job, reason));
+            self.notes.push(cautions::left_out(layer, &job, reason, moment));
             self.jobs_left_out.insert(job);
         }
     }
