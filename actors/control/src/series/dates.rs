@@ -37,8 +37,8 @@ pub(super) fn without_clear_dates(text: &str) -> String {
 }
 
 /// Replaces only the date of `archive_date` itself in a path, because any other date names the data and not the run.
-/// With `or_month`, its year and month count too.
-pub(super) fn without_own_date(path: &str, archive_date: Date, or_month: bool) -> String {
+/// Its year and month count too.
+pub(super) fn without_own_date(path: &str, archive_date: Date) -> String {
     let mut path = path.to_owned();
     let mut formats = vec!["s$".to_owned()];
     for day in adjacent_days(archive_date) {
@@ -49,9 +49,7 @@ pub(super) fn without_own_date(path: &str, archive_date: Date, or_month: bool) -
     }
     // Formats with a full year come first.
     formats.sort_by_key(|format| std::cmp::Reverse(format.len()));
-    if or_month {
-        formats.extend(adjacent_days(archive_date).map(|day| day.strftime("%Y/%m$").to_string()));
-    }
+    formats.extend(adjacent_days(archive_date).map(|day| day.strftime("%Y/%m$").to_string()));
     let names: Vec<String> =
         path.split('/').map(|name| mask_first_format(name, formats.iter().map(String::as_str))).collect();
     names.join("/")

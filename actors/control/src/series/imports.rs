@@ -1,7 +1,7 @@
 //! Sorts the snapshots of another backup program into series, so that each backup set up there has one.
 //!
-//! Tags keep series apart as they do for backups. A random part in a path or a date in a file's name does not. In doubt
-//! two snapshots get different series, because retention then keeps both.
+//! Tags keep series apart as they do for backups. So does a date in a path, because each dated folder may have other
+//! data. A random part does not. In doubt two snapshots get different series, because retention then keeps both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,17 +44,16 @@ pub struct ForeignSnapshot {
 pub struct ImportGroup {
     /// The name of the history without its random parts, followed by the labels.
     pub name: String,
-    /// The sources in their order, without their random parts and the dates in the names of files.
+    /// The sources in their order, without their random parts.
     pub paths: Vec<String>,
     /// Whether several such snapshots were taken in each run, so that a random part may be all that tells them apart.
     is_batched: bool,
 }
 
 impl ImportGroup {
-    /// Removes the date and the random parts from a source that the list of snapshots did not have.
+    /// Removes the random parts from a source that the list of snapshots did not have.
     pub fn mask_unlisted(&self, path: &str, at: UnixMillis) -> String {
-        let undated = without_run_date(path, at, false);
-        if self.is_batched || !is_temporary(path) { undated } else { without_random_parts(&undated, looks_random) }
+        if self.is_batched || !is_temporary(path) { path.into() } else { without_random_parts(path, at, looks_random) }
     }
 }
 
@@ -120,7 +119,7 @@ fn is_batched(snapshots: &[&ForeignSnapshot]) -> bool {
     short_gaps > 0 && short_gaps * 3 >= gaps.len() && (has_gap_between_runs || !is_in_temporary_directory)
 }
 
-/// The number of snapshots that have each path, and each run of letters and digits in a path or name.
+/// The number of snapshots that have each component of a path or name, and each run of letters and digits in it.
 struct TokenCounts<'a>(BTreeMap<&'a str, usize>);
 
 impl<'a> TokenCounts<'a> {
@@ -129,7 +128,6 @@ impl<'a> TokenCounts<'a> {
         for original in originals {
             let mut used = BTreeSet::new();
             for text in original.paths.iter().chain([&original.name]) {
-                used.insert(text.as_str());
                 used.extend(text.split(|letter: char| !letter.is_alphanumeric()));
                 used.extend(text.split('/'));
             }
@@ -144,24 +142,18 @@ impl<'a> TokenCounts<'a> {
         self.0.get(text).is_none_or(|count| *count == 1)
     }
 
-    /// The group of a snapshot before labels are added: its name without random parts, and its paths without random
-    /// parts or its own date.
+    /// The group of a snapshot before labels are added: its name and its paths without random parts.
     fn mask(&self, original: &ForeignSnapshot) -> ImportGroup {
-        let mask_path = |path: &String| {
-            // A file for each month is a source of its own if it was backed up again and again.
-            let undated = without_run_date(path, original.at, self.occurs_once(path));
-            self.mask_random(&undated, &['.'])
-        };
-        let paths = original.paths.iter().map(mask_path).collect();
-        ImportGroup { name: self.mask_random(&original.name, &['.', '-', '_']), paths, is_batched: false }
+        let paths = original.paths.iter().map(|path| self.mask_random(path, original.at, &['.'])).collect();
+        ImportGroup { name: self.mask_random(&original.name, original.at, &['.', '-', '_']), paths, is_batched: false }
     }
 
     /// Masks the random parts of a name or path that occur only once. A suffix begins with one of the `separators`.
-    fn mask_random(&self, text: &str, separators: &[char]) -> String {
+    fn mask_random(&self, text: &str, at: UnixMillis, separators: &[char]) -> String {
         let is_suffix = |part: &str| separators.iter().any(|separator| text.contains(&format!("{separator}{part}")));
         let is_of_uuid = |part: &str| find_uuid(text).is_some_and(|uuid| uuid.ends_with(part));
         let is_pid = |part: &str| part.len() >= PID_LEN_MIN && part.bytes().all(|byte| byte.is_ascii_digit());
-        without_random_parts(text, |part| {
+        without_random_parts(text, at, |part| {
             let is_random = if is_temporary(text) {
                 looks_random(part) || is_pid(part)
             } else {
@@ -173,34 +165,21 @@ impl<'a> TokenCounts<'a> {
     }
 }
 
-/// Masks a snapshot's own date in the name of a file. The date of a folder stays, because each folder may have other
-/// data, as those of a camera do.
-fn without_run_date(path: &str, at: UnixMillis, or_month: bool) -> String {
-    let (directory, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
-    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
-    let is_file = extension.starts_with(char::is_alphabetic) || extension.parse::<u32>().is_ok_and(|time| time > 9999);
-    if !is_file {
-        return path.into();
-    }
-    format!("{directory}{}", dates::without_own_date(name, utc_date(at), or_month))
-}
-
 /// Replaces by `?` each UUID, each name of Python's `tempfile` and each other token that `is_random` accepts.
-fn without_random_parts(text: &str, is_random: impl Fn(&str) -> bool) -> String {
+fn without_random_parts(text: &str, at: UnixMillis, is_random: impl Fn(&str) -> bool) -> String {
     let mask = |component: &str| {
-        // The digits of a date can look like a process id.
-        if dates::without_clear_dates(component) != component {
+        let without_uuid = find_uuid(component).map_or_else(|| component.into(), |uuid| component.replace(uuid, "?"));
+        // A date can look like a process id or a random part.
+        if dates::without_dates(without_uuid.as_str(), utc_date(at)) != without_uuid {
             return component.into();
         }
         let is_pythons = component.len() == "tmp12345678".len() && component.starts_with("tmp");
         if is_pythons && !component.contains(['.', '-']) && is_random(component) {
             return "tmp?".into();
         }
-        let component = match find_uuid(component).filter(|uuid| is_random(&uuid[uuid.len() - UUID_GROUPS[4]..])) {
-            Some(uuid) => component.replace(uuid, "?"),
-            None => component.into(),
-        };
-        replace_tokens(&component, |token| is_random(token).then_some('?'))
+        let has_random_uuid = find_uuid(component).is_some_and(|uuid| is_random(&uuid[uuid.len() - UUID_GROUPS[4]..]));
+        let component = if has_random_uuid { without_uuid.as_str() } else { component };
+        replace_tokens(component, |token| is_random(token).then_some('?'))
     };
     text.split('/').map(mask).collect::<Vec<String>>().join("/")
 }

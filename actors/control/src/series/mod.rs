@@ -258,7 +258,7 @@ pub fn new_id(note: &SeriesNote, taken: &BTreeSet<SeriesId>, salted: impl Fn(&st
 /// Replaces by `*` the dates in a source of a backup that was made `at` that time. Vague ones count only if they are
 /// the backup's own, so `/photos/2024` stays as it is.
 pub fn without_path_dates(path: &str, at: UnixMillis) -> String {
-    let path = dates::without_own_date(path, imports::utc_date(at), true);
+    let path = dates::without_own_date(path, imports::utc_date(at));
     let names: Vec<String> = path.split('/').map(dates::without_clear_dates).collect();
     names.join("/")
 }

@@ -205,8 +205,6 @@ fn imports_keep_jobs_apart_by_their_tags() {
 #[test]
 fn imports_keep_a_job_together_whose_path_changes() {
     for paths in [
-        "/b/db-2025-01-10.sql /b/db-2025-01-11.sql",
-        "/b/db.1736467200 /b/db.1736553600",
         "/tmp/tmp.aB3xYz91Qq/db.sql /tmp/tmp.Zk8LmN0pWe/db.sql",
         "/var/backups/dump.Xa81Qz /var/backups/dump.9fKe2b",
         "/tmp/dump.4711 /tmp/dump.18230",
@@ -219,7 +217,7 @@ fn imports_keep_a_job_together_whose_path_changes() {
     let tagged = "1 /tmp/d.aB3xYz #shop, 1.1 /tmp/d.Zk8LmN #wiki, 2 /tmp/d.9fKe2b #shop, 2.1 /tmp/d.Xa81Qz #wiki";
     assert_eq!(imported(tagged), "ABAB");
     let group = imports::ImportGroup::default();
-    assert_eq!(group.mask_unlisted("/tmp/d.aB3xYz/db-1970-01-01.sql", UnixMillis(0)), "/tmp/d.?/db-*sql");
+    assert_eq!(group.mask_unlisted("/tmp/d.aB3xYz/db-1970-01-01.sql", UnixMillis(0)), "/tmp/d.?/db-1970-01-01.sql");
     assert_eq!(group.mask_unlisted("/volumes/aB3xYz", UnixMillis(0)), "/volumes/aB3xYz");
 }
 
@@ -229,9 +227,10 @@ fn imports_keep_different_things_apart_whose_names_look_alike() {
     assert_eq!(imported("10 /srv/server01, 11 /srv/server02, 12 /srv/10001, 13 /srv/10002"), "ABCD");
     assert_eq!(imported("10 /v/a3f9c2e7, 11 /v/77b01ffa, 12 /v/a3f9c2e7, 13 /v/77b01ffa"), "ABAB");
     let dated = ["/camera/2025-01-DD", "/camera/2025/01/DD", "/scans/scan-202501DD", "/trips/day DD.01.2025"];
+    let like_files = ["/photos/2025-01-DD.Rome", "/b/db-2025-01-DD.sql", "/temp/2501DD", "/photos/trip.DDJan25"];
     let below_dated =
         ["/camera/2025-01-DD/raw", "/b/2025/01/DD/db.sql", "/snap/202501DDT0200/home", "/tmp/202501DD/raw"];
-    for folder in dated.into_iter().chain(below_dated) {
+    for folder in dated.into_iter().chain(like_files).chain(below_dated) {
         let [first, second] = ["10", "11"].map(|day| ForeignSnapshot {
             at: UnixMillis(1_735_689_600_000 + (day.parse::<u64>().unwrap() - 1) * 86_400_000),
             paths: vec![folder.replace("DD", day)],
