@@ -86,6 +86,8 @@ pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
     };
     let (severity, check) = if *reason == KeepReason::BeforeChange {
         (Severity::Critical, "Check the machine for ransomware and for deleted files.")
+    } else if *reason == KeepReason::BesideLoss {
+        (Severity::Warning, "Check these files for damage.")
     } else {
         (Severity::Warning, "Check the machine's disks and exclusions.")
     };
@@ -95,6 +97,10 @@ pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
         problem = problem.explain(format!("Also held: {}.", others.join(", ")));
     }
     let restore = match restore {
+        // The status dates the last good backup by this snapshot, but the last good state keeps the newer files.
+        Some(restore) if reason.is_for_gap() && restore.id.is_some() => {
+            format!("{} Use the id, because --at last-good may lack that source.", restore.advice())
+        }
         Some(restore) => restore.advice(),
         None => format!("Snapshot {id} is from after an earlier loss, so do not restore it."),
     };

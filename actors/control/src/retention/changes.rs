@@ -124,6 +124,8 @@ pub struct SeriesChanges {
     pub(super) has_corrected_defaults: bool,
     /// The snapshots that began or continued a hold. Those measured below cluster version 10 have no stored finding.
     pub(super) attacked: BTreeSet<u64>,
+    /// The snapshots that are held beside the loss of another series. Only a comparison can show that their data is back.
+    pub(super) held_beside_loss: Vec<u64>,
 }
 
 impl Default for SeriesChanges {
@@ -133,6 +135,7 @@ impl Default for SeriesChanges {
             summarized_through: 0,
             has_corrected_defaults: false,
             attacked: BTreeSet::new(),
+            held_beside_loss: Vec::new(),
             trackers: [LossTracker::new(|size| size.bytes), LossTracker::new(|size| size.chunks)],
         }
     }
@@ -260,7 +263,7 @@ impl SeriesChanges {
     }
 
     /// The earlier snapshots to compare the next one with, given its size and what it lacks of its predecessor. The
-    /// most important come first. There are none after an ordinary backup, so that it costs only one comparison.
+    /// most important come first. An ordinary backup of a series without holds has none, and costs one comparison.
     /// However small an exclusion is, each of them must learn how much of it was its own.
     pub fn further_bases(&self, size: TreeSize, loss: &Loss, has_exclusion: bool) -> Vec<u64> {
         let Some(before) = self.past_backup(loss.base) else { return Vec::new() };
@@ -268,7 +271,8 @@ impl SeriesChanges {
         let mut bases: Vec<&BaseSnapshot> = if has_exclusion { self.bases().collect() } else { changed.collect() };
         bases.sort_by_key(|base| base.comparison_priority());
         let mut named = BTreeSet::from([loss.base]);
-        bases.into_iter().map(|base| base.sequence).filter(|sequence| named.insert(*sequence)).collect()
+        let sequences = bases.into_iter().map(|base| base.sequence).chain(self.held_beside_loss.iter().copied());
+        sequences.filter(|sequence| named.insert(*sequence)).collect()
     }
 
     /// Whether the domain was rotated after this snapshot, or shortly before it. `generation` is the current one.

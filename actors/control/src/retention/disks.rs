@@ -90,7 +90,7 @@ fn mounts(coverage: &Coverage) -> impl Iterator<Item = u64> {
 }
 
 /// The mount points of `before` that `after` lacks, except for those that its policy excludes.
-fn lost_mounts(before: &MeasuredSnapshot<'_>, after: &MeasuredSnapshot<'_>) -> impl Iterator<Item = u64> {
+pub(super) fn lost_mounts(before: &MeasuredSnapshot<'_>, after: &MeasuredSnapshot<'_>) -> impl Iterator<Item = u64> {
     let is_lost =
         |digest: &u64| !after.extent.coverage.mounted.contains(digest) && !excluded_mounts(after).contains(digest);
     mounts(&before.extent.coverage).filter(is_lost)
@@ -100,19 +100,21 @@ fn excluded_mounts<'a>(snapshot: &'a MeasuredSnapshot<'_>) -> &'a [u64] {
     snapshot.excluded.as_ref().map_or(&[], |excluded| &excluded.mounts)
 }
 
+/// Whether `after` lacks a disk of `before`, or has found one of its sources newly empty.
+pub(super) fn has_lost_disk(before: &MeasuredSnapshot<'_>, after: &MeasuredSnapshot<'_>) -> bool {
+    let is_explained = after.adopts_new_defaults || has_moved_disk(before, after);
+    let has_lost_mount = !is_explained && lost_mounts(before, after).next().is_some();
+    let emptied_before = &before.extent.coverage.emptied;
+    has_lost_mount || after.extent.coverage.emptied.iter().any(|digest| !emptied_before.contains(digest))
+}
+
 /// If the snapshot after the one at `index` has lost a disk, returns the size in bytes at which a later snapshot has
 /// half of that loss back. Returns `None` if no disk was lost, or only a tiny amount of data.
 pub(super) fn bytes_with_disk_back(series: &[MeasuredSnapshot<'_>], index: usize) -> Option<u64> {
     let before = &series[index];
     let (after, expected) = with_expected_sizes(series, index).next()?;
-    let coverage_before = &before.extent.coverage;
-    let is_explained = after.adopts_new_defaults || has_moved_disk(before, after);
-    let has_lost_mount = !is_explained && lost_mounts(before, after).next().is_some();
-    let has_emptied_directory =
-        after.extent.coverage.emptied.iter().any(|digest| !coverage_before.emptied.contains(digest));
-    let has_lost_disk = has_lost_mount || has_emptied_directory;
     let bytes_left = after.extent.size.bytes;
-    (has_lost_disk && expected.bytes.saturating_sub(bytes_left) >= TINY_SIZE.bytes)
+    (has_lost_disk(before, after) && expected.bytes.saturating_sub(bytes_left) >= TINY_SIZE.bytes)
         .then(|| expected.bytes.midpoint(bytes_left))
 }
 

@@ -16,6 +16,7 @@ use super::{
     disks::{bytes_with_disk_back, has_moved_disk},
     holds::cause_of_shrinking,
     measured::{MeasuredSeries, MeasuredSnapshot, with_expected_sizes},
+    other_series::records_beside_losses,
     thresholds::is_about_as_large,
 };
 use crate::{Ledger, RecordSet};
@@ -35,13 +36,14 @@ pub fn unneeded_records(
     (client, repository): (&ClientId, &RepositoryId),
     droppable: &BTreeSet<u64>,
 ) -> Vec<UnneededRecords> {
+    let mut measured = MeasuredSeries::of((records, ledger), client).series;
+    let droppable = droppable - &records_beside_losses(&measured, repository, &records.released_holds(client));
     let mut candidates = BTreeMap::<SeriesId, BTreeSet<u64>>::new();
     for snapshot in
         ledger.history_in(client, repository).filter(|snapshot| droppable.contains(&snapshot.commit.sequence))
     {
         candidates.entry(snapshot.commit.series).or_default().insert(snapshot.commit.sequence);
     }
-    let mut measured = MeasuredSeries::of((records, ledger), client).series;
     let by_series = candidates.into_iter().filter_map(|(id, snapshots)| {
         let series = measured.remove(&(*repository, id)).unwrap_or_default();
         unneeded_in_series((records, ledger), &series, snapshots)

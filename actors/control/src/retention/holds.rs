@@ -19,6 +19,7 @@ use protocol::{
 
 use super::{
     KeepReason, SeriesChanges, exclusions,
+    loss_periods::sign_of_attack,
     measured::{MeasuredSeries, MeasuredSnapshot, with_expected_sizes},
     thresholds::{SUDDEN_BACKUPS, has_halved, is_about_as_large},
 };
@@ -72,7 +73,7 @@ pub(super) fn cause_of_shrinking(series: &[MeasuredSnapshot<'_>], index: usize) 
 
 /// Whether a snapshot has replaced its predecessor's data by that of an earlier snapshot, as a restore after ransomware
 /// does. Encrypted files do not compress, so such a restore can halve the series.
-fn is_restore_of_earlier_data(before: &MeasuredSnapshot<'_>, after: &MeasuredSnapshot<'_>) -> bool {
+pub(super) fn is_restore_of_earlier_data(before: &MeasuredSnapshot<'_>, after: &MeasuredSnapshot<'_>) -> bool {
     let losses = after.comparison.as_ref().map_or(&[][..], |comparison| comparison.snapshot_losses());
     let [of_predecessor, of_earlier @ ..] = losses else { return false };
     let negligible = after.extent.size.bytes / 10;
@@ -143,6 +144,7 @@ impl ClientHolds {
             let changes = SeriesChanges::replay(ledger, series, released_through);
             for snapshot in series.iter_mut() {
                 snapshot.looks_attacked |= changes.attacked.contains(&snapshot.sequence());
+                snapshot.was_attacked |= snapshot.looks_attacked;
             }
             holds.add_shrunk(series, released_through);
             holds.add_lost_disks(series, released_through);
@@ -232,12 +234,17 @@ impl ClientHolds {
 
     /// Holds the snapshots whose data later backups have replaced.
     ///
-    /// A snapshot that is held already keeps its reason, which says more. Beyond the limit the oldest holds stay.
+    /// A snapshot that is held already keeps its reason, which says more, unless that is a missing disk and the data
+    /// was also replaced. Beyond the limit the oldest holds stay.
     fn add_changed(&mut self, series: &[MeasuredSnapshot<'_>], changes: &SeriesChanges) {
         let holders =
             changes.bases_to_hold().into_iter().filter_map(|held| snapshot_carrying_hold(series, held)).collect();
         for id in judged_ids(series, &holders).take(limits::HOLDS_MAX) {
-            self.held.entry(id).or_insert(KeepReason::BeforeChange);
+            let reason = self.held.entry(id).or_insert(KeepReason::BeforeChange);
+            let position = series.iter().position(|snapshot| snapshot.record.id == id);
+            if reason.is_for_gap() && position.is_some_and(|index| sign_of_attack(series, index).is_some()) {
+                *reason = KeepReason::BeforeChange;
+            }
         }
         self.kept_without_alert.extend(judged_ids(series, &changes.partly_lost_bases()));
         self.kept_without_alert.extend(judged_ids(series, &changes.before_wiped_directories()).take(limits::HOLDS_MAX));

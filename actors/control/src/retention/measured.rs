@@ -16,7 +16,7 @@ use protocol::{
     },
 };
 
-use super::{MeasuredBackup, SeriesChanges, is_judged};
+use super::{ClientHolds, KeepReason, MeasuredBackup, SeriesChanges, is_judged};
 use crate::{Ledger, RecordSet};
 
 /// A snapshot whose extent is known.
@@ -29,6 +29,8 @@ pub(super) struct MeasuredSnapshot<'a> {
     pub excluded: Option<Excluded>,
     /// Whether it began or continued a hold for replaced data, and no admin has released that.
     pub looks_attacked: bool,
+    /// The same, even if an admin has released it.
+    pub was_attacked: bool,
     /// False if a person has forgotten it, or it was purged.
     pub is_judged: bool,
     pub is_purged: bool,
@@ -48,6 +50,11 @@ impl MeasuredSnapshot<'_> {
     /// The data of its predecessor that it lacks, if the two were compared.
     pub fn loss(&self) -> Option<Loss> {
         self.comparison.as_ref()?.snapshot_losses().first().copied()
+    }
+
+    /// The data of its predecessor that the policy has excluded.
+    pub fn excluded_data(&self) -> TreeSize {
+        self.excluded.as_ref().map(|excluded| excluded.data).unwrap_or_default()
     }
 
     /// Whether retention judges it, and it is not damaged.
@@ -133,6 +140,7 @@ impl<'a> MeasuredSeries<'a> {
                 excluded,
                 looks_attacked: looks_attacked
                     && Some(record.commit.lease) > releases.released_through(&record.commit.series),
+                was_attacked: looks_attacked,
                 is_judged,
                 is_purged: disposition.is_some_and(|disposition| disposition.is_purged()),
                 is_good: !is_incomplete && matches!(forgotten_by, None | Some(ForgottenBy::Policy(_))),
@@ -162,11 +170,16 @@ impl SeriesChanges {
         for forgotten in series.iter_mut().rev().take_while(|earlier| !earlier.is_judged) {
             forgotten.is_skipped_as_base = true;
         }
-        Self::replay(
-            ledger,
-            &series,
-            records.released_holds(&snapshot.client).released_through(&snapshot.commit.series),
-        )
+        let released_through = records.released_holds(&snapshot.client).released_through(&snapshot.commit.series);
+        let mut changes = Self::replay(ledger, &series, released_through);
+
+        if !all.is_empty() {
+            let jobs: Vec<_> = all.keys().map(|(_, id)| id.job()).chain([snapshot.commit.series.job()]).collect();
+            let held = ClientHolds::of_jobs((records, ledger), &snapshot.client, &jobs).held;
+            series.retain(|earlier| held.get(&earlier.record.id) == Some(&KeepReason::BesideLoss));
+            changes.held_beside_loss = series.iter().map(MeasuredSnapshot::sequence).collect();
+        }
+        changes
     }
 
     /// Replays the snapshots of a series, starting from its stored summary if it has one. `released_through` is the

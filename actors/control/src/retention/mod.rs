@@ -7,12 +7,14 @@
 //! admin has accepted it, and it never displaces an ordinary snapshot. Those displace the accepted imports of their own
 //! series, which are rewritten snapshots without a link. One with a link is judged by the record of its original.
 
+mod backup_change;
 mod changes;
 mod disks;
 mod evidence;
 mod exclusions;
 mod holds;
 mod jobs;
+mod loss_periods;
 mod measured;
 mod other_series;
 mod partial;

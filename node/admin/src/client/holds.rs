@@ -2,7 +2,7 @@
 //!
 //! A hold keeps a snapshot from expiring because later backups have lost or changed much of its data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use control::{
     retention::{HOLDS_FIELD, KeepReason},
@@ -58,9 +58,7 @@ pub struct HoldRelease {
     series: Option<SeriesId>,
     /// Whether the client has holds that it leaves in place.
     leaves_holds: bool,
-    /// The series whose holds it ends.
-    affected_series: BTreeSet<SeriesId>,
-    /// The first held snapshot of each of them.
+    /// The first held snapshot of each series whose holds it ends.
     held: Vec<SnapshotRecord>,
     /// The number of holds, in words.
     pub count_text: String,
@@ -85,7 +83,7 @@ impl HoldReleasePreview {
         let without_holds = session.operator.review_snapshots(client, Some(overrides)).await?.snapshots.items;
         let mut released: BTreeMap<_, _> = without_holds
             .into_iter()
-            .filter(|reviewed| release.affected_series.contains(&reviewed.record.commit.series))
+            .filter(|reviewed| is_in_series(reviewed, series))
             .map(|reviewed| (reviewed.record.id, reviewed))
             .collect();
         for snapshot in &mut review.snapshots.items {
@@ -120,16 +118,9 @@ impl HoldRelease {
     fn of(review: &SnapshotReview, client: ClientId, series: Option<SeriesId>) -> Option<Self> {
         let (selected, others): (Vec<_>, Vec<_>) =
             review.snapshots.items.iter().partition(|reviewed| is_in_series(reviewed, series));
-        let mut ended: Vec<_> = selected.iter().copied().filter(|reviewed| is_releasable(reviewed)).collect();
+        let ended: Vec<_> = selected.iter().copied().filter(|reviewed| is_releasable(reviewed)).collect();
         if ended.is_empty() {
             return None;
-        }
-        // A hold beside a loss ends together with the last hold for a loss.
-        let is_held_for_loss = |reviewed: &&ReviewedSnapshot| {
-            KeepReason::BeforeChange.keeps(reviewed) || KeepReason::BeforeShrinking.keeps(reviewed)
-        };
-        if !others.iter().any(is_held_for_loss) {
-            ended.extend(others.iter().copied().filter(|reviewed| KeepReason::BesideLoss.keeps(reviewed)));
         }
 
         let mut held: Vec<SnapshotRecord> = Vec::new();
@@ -138,11 +129,10 @@ impl HoldRelease {
                 held.push(reviewed.record.clone());
             }
         }
-        let affected_series = selected.iter().chain(&ended).map(|reviewed| reviewed.record.commit.series).collect();
         let through_lease = selected.iter().map(|reviewed| reviewed.record.commit.lease).max()?;
         let leaves_holds = others.into_iter().any(is_releasable);
         let count_text = human::counted(ended.len() as u64, "hold");
-        Some(Self { client, series, leaves_holds, affected_series, held, count_text, through_lease })
+        Some(Self { client, series, leaves_holds, held, count_text, through_lease })
     }
 
     /// The sentence that names each job whose hold it ends. Returns `None` if it ends only precautions.
@@ -211,7 +201,7 @@ mod tests {
         for (series, reason, expected) in [
             (None, KeepReason::BeforeChange, [true, true]),
             (Some(FIRST), KeepReason::BeforeChange, [true, false]),
-            (Some(FIRST), KeepReason::BesideLoss, [true, true]),
+            (Some(FIRST), KeepReason::BesideLoss, [true, false]),
             (Some(SECOND), KeepReason::BesideLoss, [false, true]),
             (None, KeepReason::AtRisk, [true, false]),
         ] {

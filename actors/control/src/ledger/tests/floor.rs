@@ -86,7 +86,8 @@ impl Machine {
         let run = self.begin();
         let snapshots = self.ledger.purgeable_snapshots(&client(0), &repository(1), self.ledger.cluster_time());
         let snapshots = snapshots.into_iter().collect();
-        self.step(run, PruneStep::Purge { client: client(0), policy: 0, snapshots }).unwrap();
+        let policy = self.ledger.policy_entry();
+        self.step(run, PruneStep::Purge { client: client(0), policy, snapshots }).unwrap();
     }
 
     /// Expires and purges what the policy does not keep, and waits until the records are old enough.

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use protocol::{
     ids::{SeriesId, SnapshotId},
+    record::{Payload, ReleasedHolds},
     replicated::{
-        ChangeAmount, ClientReport, Command, Comparison, Coverage, Extent, Findings, HealthIssue, IssueKind, Loss,
-        Measure, SnapshotRecord, TreeSize,
+        ClientReport, Command, Comparison, Coverage, DispositionAction, Extent, FileCounts, Findings, HealthIssue,
+        IssueKind, Loss, SnapshotRecord, TreeSize,
     },
     wire::Health,
 };
@@ -14,8 +15,8 @@ use protocol::{
 use super::{holds::Machine, retention::run_until};
 use crate::{
     health::{HealthJudge, verdict::MachineVerdict},
-    retention::{MeasuredBackup, SeriesChanges},
-    snapshots::{HoldFlags, Moment},
+    retention::{MeasuredBackup, PartialChange, SeriesChanges},
+    snapshots::{HoldFlags, Moment, ShrinkageSearch},
     testing::*,
 };
 
@@ -28,6 +29,8 @@ struct Backup {
     lost: u64,
     encrypted: u64,
     has_mount: bool,
+    /// The sequence number of the snapshot whose files it has again.
+    restored: Option<u64>,
 }
 
 fn calm(files: u64) -> Backup {
@@ -42,6 +45,7 @@ fn encrypted(files: u64) -> Backup {
 struct Desk {
     machine: Machine,
     last_sequences: BTreeMap<SeriesId, u64>,
+    released: ReleasedHolds,
 }
 
 impl Desk {
@@ -50,7 +54,7 @@ impl Desk {
         machine.amend_with(9, layer_with_jobs(&["keep_last=1", "sources@shop=/shop", "keep_last@shop=1"]));
         let report = Box::new(ClientReport { agent: format!("nuthatch/{version}"), ..ClientReport::default() });
         machine.apply(Command::RecordRuns { client: client(0), report });
-        Self { machine, last_sequences: BTreeMap::new() }
+        Self { machine, last_sequences: BTreeMap::new(), released: ReleasedHolds::none(client(0)) }
     }
 
     /// Backs up each job in turn, three times, and returns their last snapshots.
@@ -70,14 +74,29 @@ impl Desk {
         let newest = ledger.newest_complete_backup(&client(0)).unwrap().clone();
         let sequence = newest.commit.sequence;
 
+        let changes = SeriesChanges::before((records, ledger), &newest);
         let mut comparison = Comparison::default();
         if let Some(base) = self.last_sequences.insert(series, sequence) {
-            comparison.losses.push(Loss { base, size: size(backup.lost) });
-            comparison.add_amount(Measure::EncryptedFiles, ChangeAmount { seen: backup.encrypted, unusual: 0 });
+            let loss = Loss { base, size: size(backup.lost) };
+            comparison.losses.push(loss);
+            for base in changes.further_bases(size(backup.files), &loss, false) {
+                let lost = if backup.restored == Some(base) { 0 } else { backup.files.max(backup.lost) };
+                comparison.losses.push(Loss { base, size: size(lost) });
+            }
+            let files = FileCounts { all: backup.files, encrypted: backup.encrypted };
+            let change = PartialChange {
+                files,
+                is_count_comparable: true,
+                lost_chunks: backup.lost,
+                ..PartialChange::default()
+            };
+            for (measure, amount) in changes.judge_partial_change(&change, newest.at) {
+                comparison.add_amount(measure, amount);
+            }
         }
         let coverage = Coverage { mounted: if backup.has_mount { vec![7] } else { Vec::new() }, emptied: Vec::new() };
         let extent = Extent { size: size(backup.files), coverage };
-        let looks_attacked = SeriesChanges::before((records, ledger), &newest).looks_attacked(&MeasuredBackup {
+        let looks_attacked = changes.looks_attacked(&MeasuredBackup {
             sequence,
             at: newest.at,
             size: extent.size,
@@ -95,6 +114,35 @@ impl Desk {
         });
         self.machine.retain();
         newest.id
+    }
+
+    fn sequence_of(&self, id: SnapshotId) -> u64 {
+        self.listing().iter().find(|snapshot| snapshot.id == id).unwrap().commit.sequence
+    }
+
+    /// Backs up a job whose files were all replaced by those of a `good` snapshot.
+    fn restore(&mut self, job: &str, good: SnapshotId, files: u64) -> SnapshotId {
+        let restored = Some(self.sequence_of(good));
+        self.back_up(job, Backup { lost: files, restored, ..calm(files) })
+    }
+
+    /// Backs up both jobs daily, and then prunes. Returns their last snapshots.
+    fn week(&mut self, main: Backup, shop: Backup) -> [SnapshotId; 2] {
+        let [.., last] = [(); 7].map(|()| {
+            let now = self.machine.ledger.cluster_time().0 + 22 * HOUR;
+            run_until(&mut self.machine.ledger, now);
+            [self.back_up("main", main), self.back_up("shop", shop)]
+        });
+        self.machine.publish();
+        self.machine.purge();
+        self.machine.drop_planned();
+        last
+    }
+
+    fn release(&mut self, job: &str) {
+        let through = self.machine.ledger.newest_complete_backup(&client(0)).unwrap().commit.lease;
+        self.released = self.released.clone().with_release(Some(series_of_job(job)), through);
+        self.machine.records.insert(record(ADMINS[0], through.index, Payload::ReleasedHolds(self.released.clone())));
     }
 
     fn listing(&self) -> Vec<SnapshotRecord> {
@@ -159,6 +207,20 @@ fn a_missing_disk_is_restored_by_its_id() {
         advice.contains("last-good") && advice.contains(&format!("Also restore {} (job main)", main.short())),
         "{advice}"
     );
+}
+
+#[test]
+fn a_missing_disk_leads_from_the_last_good_state_to_the_backup_that_the_status_names() {
+    let (mut desk, [main, _]) = Desk::with_history("0.8.0", Backup { has_mount: true, ..calm(90) }, calm(3));
+    let without_disk = desk.back_up("main", Backup { lost: 2, ..calm(88) });
+    let listing = desk.listing();
+    let selected = Moment::LastGood.newest_of_each_series(&listing)[0];
+    assert_eq!(selected.id, without_disk);
+
+    let [warned_of] = ShrinkageSearch::new(&listing, selected).finish()[..] else { panic!("no single warning") };
+    assert_eq!(warned_of.id, main);
+    assert_eq!(MachineVerdict::of(&desk.health()).last_good.time(), Some(warned_of.at));
+    assert!(desk.issue().unwrap().advice.contains("Use the id, because --at last-good may lack that source."));
 }
 
 #[test]
@@ -231,4 +293,100 @@ fn a_series_that_begins_after_the_attack_is_no_part_of_the_last_good_state() {
     desk.back_up("shop", calm(3));
     desk.back_up("shop", calm(3));
     assert_eq!(desk.last_good(), [main]);
+}
+
+#[test]
+fn a_small_job_stays_held_until_its_own_data_is_back() {
+    for is_main_released in [false, true] {
+        let (mut desk, [main, shop]) = Desk::with_history("0.8.0", calm(90), calm(3));
+        desk.back_up("main", encrypted(90));
+        desk.back_up("shop", encrypted(3));
+        if is_main_released {
+            desk.release("main");
+        } else {
+            desk.restore("main", main, 90);
+        }
+        let [.., newest] = [(); 9].map(|()| desk.week(calm(90), calm(3)));
+        assert!(desk.machine.sequences().len() < 100, "no records were dropped");
+        assert_eq!(desk.last_good(), [shop, newest[0]]);
+        assert!(desk.issue().unwrap().advice.contains(&format!("It will restore {} (job shop)", shop.short())));
+
+        if is_main_released {
+            desk.release("shop");
+        } else {
+            desk.restore("shop", shop, 3);
+        }
+        for _ in 0..9 {
+            assert_eq!(desk.issue(), None);
+            let newest = desk.week(calm(90), calm(3));
+            assert_eq!(desk.last_good(), newest);
+        }
+    }
+}
+
+#[test]
+fn a_small_job_that_was_hit_with_the_first_slice_stays_held() {
+    let (mut desk, [main, shop]) = Desk::with_history("0.8.0", calm(90), calm(3));
+    desk.back_up("shop", encrypted(3));
+    let [.., newest] = [(); 2].map(|()| desk.back_up("main", Backup { lost: 30, ..calm(90) }));
+    assert_eq!(desk.last_good(), [main, shop]);
+    desk.release("main");
+    assert_eq!(desk.last_good(), [shop, newest]);
+}
+
+#[test]
+fn a_job_that_has_come_back_is_not_held_beside_one_that_has_not() {
+    for files in [3, 90] {
+        let (mut desk, [main, shop]) = Desk::with_history("0.8.0", calm(90), calm(files));
+        desk.back_up("main", encrypted(90));
+        desk.back_up("shop", encrypted(files));
+        let restored = desk.restore("shop", shop, files);
+        assert_eq!(desk.last_good(), [main, restored]);
+    }
+}
+
+#[test]
+fn a_loss_that_has_ended_holds_no_innocent_job() {
+    let (mut desk, [main, _]) = Desk::with_history("0.8.0", calm(90), calm(3));
+    desk.back_up("main", encrypted(90));
+    desk.restore("main", main, 90);
+    desk.back_up("shop", calm(3));
+    desk.back_up("shop", encrypted(3));
+    assert_eq!(desk.issue(), None);
+
+    let (mut desk, [main, dump]) = Desk::with_history("0.8.0", calm(90), encrypted(3));
+    let sequence = desk.sequence_of(dump);
+    desk.machine.change(DispositionAction::Pin, &[sequence]);
+    desk.back_up("main", encrypted(90));
+    desk.back_up("shop", encrypted(3));
+    desk.restore("main", main, 90);
+    for _ in 0..9 {
+        desk.week(calm(90), encrypted(3));
+        assert_eq!(desk.issue(), None);
+    }
+}
+
+#[test]
+fn an_attack_that_also_takes_a_disk_is_a_loss() {
+    let mounted = |files| Backup { has_mount: true, ..calm(files) };
+    for attack in [Backup { lost: 90, ..calm(80) }, Backup { lost: 90, ..encrypted(20) }] {
+        let (mut desk, [main, shop]) = Desk::with_history("0.8.0", mounted(90), mounted(3));
+        desk.back_up("main", attack);
+        desk.back_up("shop", Backup { lost: 3, ..encrypted(2) });
+        assert_eq!(desk.last_good(), [main, shop]);
+        assert_eq!(desk.listing().iter().filter(|snapshot| snapshot.is_held_for_loss()).count(), 2);
+        assert!(desk.issue().unwrap().advice.contains("ransomware"));
+    }
+}
+
+#[test]
+fn a_disk_that_is_merely_missing_is_a_gap_whatever_its_size() {
+    for (dump, disk) in [(0, 2), (0, 60), (0, 90), (50, 40)] {
+        let usual = Backup { has_mount: true, lost: dump, ..calm(90) };
+        let (mut desk, _) = Desk::with_history("0.8.0", usual, calm(3));
+        desk.back_up("main", Backup { lost: dump + disk, ..calm(90 - disk) });
+        desk.back_up("shop", Backup { lost: 3, ..calm(3) });
+        assert!(!desk.listing().iter().any(SnapshotRecord::is_held_for_loss), "{dump} {disk}");
+        assert!(desk.issue().unwrap().text.contains("lack a source or disk"), "{dump} {disk}");
+    }
 }
