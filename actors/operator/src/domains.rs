@@ -17,7 +17,7 @@ use protocol::{
         keys::{self, Generation, IndexKey, IndexKeys},
         recovery_key::BindingKey,
     },
-    ids::{DomainId, EncryptionKey, PublicKey},
+    ids::{ClientId, DomainId, EncryptionKey, PublicKey},
     limits,
     record::{
         AdminSecrets, Chunker, Codec, Committed, Domain, Keyset, MemberSecrets, Payload, Record, SecretId,
@@ -166,6 +166,17 @@ impl Operator {
     /// Gives a domain a new generation and index key, which revoked members do not receive.
     #[env::boxed]
     pub async fn rotate_domain(&self, id: &DomainId) -> Result<SecretDelivery, Failure> {
+        self.rotate_domain_without(id, None).await
+    }
+
+    /// Does the same, and also leaves out one member whose recovery kit an attacker may have. Its replacement gets the
+    /// secrets from a later recovery token or delivery.
+    #[env::boxed]
+    pub async fn rotate_domain_without(
+        &self,
+        id: &DomainId,
+        withheld_from: Option<ClientId>,
+    ) -> Result<SecretDelivery, Failure> {
         let domain_records = self.fetch_domain_records(id).await?;
         let mut secrets = self.decrypt_own_secrets(&domain_records)?;
         let keyset = domain_records.roster.keyset_record.version().keyset;
@@ -181,7 +192,7 @@ impl Operator {
                 // completes the delivery.
                 self.submit_admin_secrets(&domain_records, &next).await?;
                 self.await_backup_after(applied_before).await?;
-                let delivered = self.distribute_secrets(id, &next).await?;
+                let delivered = self.distribute_secrets(id, &next, withheld_from).await?;
                 return Ok(SecretDelivery { generation: next.newest_generation(), ..delivered });
             }
             // The other admin's generation may already be in use, so it must be kept.
@@ -214,7 +225,7 @@ impl Operator {
             self.submit_admin_secrets(&domain_records, &secrets).await?;
             self.await_backup_after(applied_before).await?;
         }
-        self.distribute_secrets(id, &secrets).await
+        self.distribute_secrets(id, &secrets, None).await
     }
 
     /// Sets or clears the escrow key to which a domain's members encrypt their keys. If it is the domain's recovery key
@@ -276,7 +287,12 @@ impl Operator {
     }
 
     /// Distributes secrets: first to members, then to the domain record and the orchestrators.
-    async fn distribute_secrets(&self, id: &DomainId, secrets: &Welcome) -> Result<SecretDelivery, Failure> {
+    async fn distribute_secrets(
+        &self,
+        id: &DomainId,
+        secrets: &Welcome,
+        withheld_from: Option<ClientId>,
+    ) -> Result<SecretDelivery, Failure> {
         let domain_records = self.fetch_domain_records(id).await?;
         let secrets = &mut secrets.clone();
         // Another admin may have rotated it under another keyset.
@@ -288,6 +304,7 @@ impl Operator {
         let mut records = Vec::new();
         let clients = self.clients().await?.into_iter().filter(|client| client.enrollment.domain == *id);
         let (left_out, mut members): (Vec<_>, Vec<_>) = clients.partition(ClientStatus::is_permanently_revoked);
+        members.retain(|member| Some(member.enrollment.client) != withheld_from);
         members.retain(|member| member.custody().unwrap_or_default().generation != generation);
         for member in &members {
             records.push(self.encrypt_for_member(

@@ -6,6 +6,7 @@ pub mod forget;
 pub mod holds;
 pub mod leavers;
 mod list;
+pub mod lockout;
 pub mod rename;
 mod revoke;
 pub mod runs;

@@ -6,7 +6,7 @@ use node_session::{
     create::tokens,
     error::CliError,
     lookup::{choose, choose::PreviewJson, clients},
-    options::{args::HomeArgs, value_parsers},
+    options::{args::HomeArgs, until::UntilTime, value_parsers},
     session::OperatorSession,
     terminal::{json_help, output::CommandOutput},
 };
@@ -18,17 +18,24 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Revoke a machine's access permanently.
+use super::lockout::{Lockout, ReplacementRoute};
+
+/// Revoke a machine's access permanently, or lock it out after an attack.
 ///
 /// The machine is disconnected at once, and its keys are refused from then on. Its snapshots are kept. A revocation
 /// cannot be undone, but the machine can enroll again with a new token and a new data directory.
+///
+/// After ransomware or a theft, give --compromised instead. That revokes only the keys, pins the last good snapshots of
+/// every job, replaces the domain's secret, and prints the line or command with which a clean machine takes over. If it
+/// is interrupted, run it again. Each run cancels the domain's unused tokens, including the line of an earlier run.
 ///
 /// Without --yes this only shows a preview. In JSON, `token` is the machine's token if that has uses left.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<PreviewJson<ClientRevokeReport<'_>>>("\
 Examples:
   nuthatch client revoke laptop
-  nuthatch client revoke laptop --keys-only --yes --reason 'stolen'
+  nuthatch client revoke laptop --compromised --yes --reason 'stolen'
+  nuthatch client revoke laptop --compromised --at 'yesterday 18:00'
   nuthatch client revoke laptop --with-token --yes"))]
 pub struct ClientRevokeArgs {
     /// The client's name or id prefix.
@@ -40,6 +47,15 @@ pub struct ClientRevokeArgs {
     /// Revoke only the current keys, so that the owner can continue on another machine with `nuthatch recover`.
     #[arg(long)]
     keys_only: bool,
+    /// The machine is stolen or infected: revoke its keys, pin its last good snapshots and replace the domain's secret.
+    #[arg(long, conflicts_with_all = ["keys_only", "with_token"])]
+    compromised: bool,
+    /// The last time at which the machine was good, for an attack that no hold has noticed.
+    ///
+    /// A date means the end of that day. A time is local unless it ends with Z or an offset.
+    #[arg(long = "at", value_name = "TIME", value_parser = UntilTime::parse, requires = "compromised")]
+    #[arg(conflicts_with_all = ["keys_only", "with_token"])]
+    good_until: Option<UntilTime>,
     /// Also revoke the token that the machine enrolled with, so that nobody can use it to enroll again.
     #[arg(long)]
     with_token: bool,
@@ -58,6 +74,10 @@ struct ClientRevokeReport<'a> {
     snapshots: u64,
     token: Option<String>,
     token_left: u32,
+    /// The snapshots that `--compromised` pins.
+    pinned: Vec<String>,
+    /// The line for the replacement, if `--compromised` has created one.
+    recovery_token: Option<String>,
 }
 
 pub(super) async fn run(args: ClientRevokeArgs, output: CommandOutput) -> Result<(), CliError> {
@@ -70,7 +90,7 @@ async fn revoke(session: &OperatorSession, args: &ClientRevokeArgs, output: Comm
     let label = client_label(&client);
     // A client whose keys are revoked can still be revoked permanently.
     let is_already_revoked = client.is_permanently_revoked() || (client.revoked && args.keys_only);
-    if is_already_revoked {
+    if is_already_revoked && !args.compromised {
         return Err(CliError::invalid(format!("{label} is already revoked")));
     }
 
@@ -84,7 +104,12 @@ async fn revoke(session: &OperatorSession, args: &ClientRevokeArgs, output: Comm
         snapshots: client.snapshots,
         token: token.as_ref().map(|token| token.token.to_string()),
         token_left: token.as_ref().map_or(0, |token| tokens::uses_left(token, now)),
+        pinned: Vec::new(),
+        recovery_token: None,
     };
+    if args.compromised {
+        return Box::pin(lock_out(session, args, &client, report, output)).await;
+    }
     let uses_left = human::counted(report.token_left.into(), "more machine");
     let would = describe_steps(args, &client, token.as_ref(), &uses_left);
     if !choose::proceed_or_preview(output, args.yes, &would, &report) {
@@ -121,8 +146,39 @@ async fn revoke(session: &OperatorSession, args: &ClientRevokeArgs, output: Comm
             command!("nuthatch token revoke {} --yes", token.token.short())
         ));
     }
-    warn_of_clones(&session.operator.clients().await?, id, output);
+    for warning in clone_warnings(&session.operator.clients().await?, id) {
+        output.note(&warning);
+    }
     explain_remaining_access(&client, output);
+    Ok(())
+}
+
+async fn lock_out(
+    session: &OperatorSession,
+    args: &ClientRevokeArgs,
+    client: &ClientStatus,
+    mut report: ClientRevokeReport<'_>,
+    output: CommandOutput,
+) -> Result<(), CliError> {
+    let good_until = args.good_until.map(|time| time.resolve(session.env().clock.now())).transpose()?;
+    let lockout = Lockout::prepare(session, client, good_until, ReplacementRoute::of(client)).await?;
+    let notes = if args.yes {
+        let outcome = lockout.apply(session, &args.reason).await?;
+        report.pinned = outcome.pinned.iter().map(ToString::to_string).collect();
+        report.recovery_token.clone_from(&outcome.recovery_token);
+        let mut lines = outcome.summary;
+        lines.extend(outcome.recovery_token);
+        output.result(report, || lines.join("\n"));
+        outcome.notes
+    } else {
+        let preview = lockout.preview(session).await?;
+        report.pinned = preview.pinned.iter().map(ToString::to_string).collect();
+        choose::proceed_or_preview(output, false, &preview.steps, report);
+        preview.warnings
+    };
+    for note in notes {
+        output.note(&note);
+    }
     Ok(())
 }
 
@@ -168,12 +224,12 @@ fn explain_remaining_access(client: &ClientStatus, output: CommandOutput) {
     ));
 }
 
-fn client_label(client: &ClientStatus) -> String {
+pub(super) fn client_label(client: &ClientStatus) -> String {
     format!("{} ({})", text::escape_controls(&client.enrollment.name), client.enrollment.client.short())
 }
 
 /// Names the active clients that separated from the revoked one, directly or through other clones.
-fn warn_of_clones(clients: &[ClientStatus], revoked: ClientId, output: CommandOutput) {
+pub(super) fn clone_warnings(clients: &[ClientStatus], revoked: ClientId) -> Vec<String> {
     let former = |client: &ClientId| {
         let client = clients.iter().find(|candidate| candidate.enrollment.client == *client)?;
         client.enrollment.former.map(|former| former.client)
@@ -184,12 +240,14 @@ fn warn_of_clones(clients: &[ClientStatus], revoked: ClientId, output: CommandOu
             .take(clients.len())
             .any(|ancestor| ancestor == revoked)
     };
+    let mut warnings = Vec::new();
     for other in clients.iter().filter(|other| !other.revoked && is_clone(other)) {
-        output.note(&format!(
+        warnings.push(format!(
             "{} was a clone of it until {}, and is not revoked. If that machine is not yours, run {}.",
             client_label(other),
             human::time(other.enrollment.at),
             command!("nuthatch client revoke {}", other.enrollment.client.short())
         ));
     }
+    warnings
 }

@@ -1,7 +1,7 @@
 //! The `domain` command: creating, listing and removing domains.
 
 mod explain;
-mod rotate;
+pub(crate) mod rotate;
 
 use node_host::human;
 use node_session::{

@@ -9,6 +9,7 @@ use node_session::{
     session::{OperatorSession, resumable_error},
     terminal::{json_help, output::CommandOutput},
 };
+use protocol::{record::Domain, wire::TokenStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -49,6 +50,53 @@ struct DomainRotateReport<'a> {
     left_out: &'a [String],
 }
 
+/// The members and tokens that a rotation affects.
+pub(crate) struct DomainRotation {
+    members: usize,
+    /// The members whose program may be too old to receive new secrets.
+    older_members: usize,
+    /// The tokens that carry the old secrets.
+    pub(crate) usable_tokens: Vec<TokenStatus>,
+}
+
+impl DomainRotation {
+    pub(crate) async fn plan(session: &OperatorSession, domain: &Domain) -> Result<Self, CliError> {
+        let now = session.env().clock.now();
+        let members = session.domain_members(domain).await?;
+        let older_members = members.iter().filter(|member| member.custody().is_none()).count();
+        let mut usable_tokens = session.operator.tokens().await?;
+        usable_tokens.retain(|token| token.domain == domain.id && tokens::uses_left(token, now) > 0);
+        Ok(Self { members: members.len(), older_members, usable_tokens })
+    }
+
+    /// The lines of a preview about the backups and the tokens that stop working.
+    pub(crate) fn side_effects(&self) -> Vec<String> {
+        let mut would = Vec::new();
+        if self.older_members > 0 {
+            would.push(format!(
+                "stop the backups of {} whose version may be too old, until upgraded",
+                count_members(self.older_members)
+            ));
+        }
+        for token in &self.usable_tokens {
+            would.push(format!("revoke the token {}, which has the old secrets", tokens::name_with_id(token)));
+        }
+        would
+    }
+
+    /// This precedes the rotation, so that every machine that enrolls until then receives the new secrets.
+    pub(crate) async fn revoke_tokens(&self, session: &OperatorSession) -> Result<(), CliError> {
+        for token in &self.usable_tokens {
+            session.operator.revoke_token(token.token, "its domain has new secrets").await?;
+        }
+        Ok(())
+    }
+}
+
+fn count_members(members: usize) -> String {
+    human::counted(members as u64, "member")
+}
+
 pub(super) async fn rotate(args: DomainRotateArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| rotate_secrets(session, &args, output).await).await
 }
@@ -60,14 +108,9 @@ async fn rotate_secrets(
 ) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
     let domain = session.find_domain(&args.name).await?;
-    let now = session.env().clock.now();
     let name = text::escape_controls(&domain.name);
-    let members = session.domain_members(&domain).await?;
-    let older_members = members.iter().filter(|member| member.custody().is_none()).count();
-    let members = members.len();
-    let mut usable_tokens = session.operator.tokens().await?;
-    usable_tokens.retain(|token| token.domain == domain.id && tokens::uses_left(token, now) > 0);
-    let count_members = |members: usize| human::counted(members as u64, "member");
+    let planned = DomainRotation::plan(session, &domain).await?;
+    let members = planned.members;
     let mut would = vec![
         format!(
             "create new secrets for {name} and send them to its {}, but not to revoked clients",
@@ -75,27 +118,14 @@ async fn rotate_secrets(
         ),
         "keep all stored data readable; the next change to a file uploads that whole file once".into(),
     ];
-    if older_members > 0 {
-        would.push(format!(
-            "stop the backups of {} whose version may be too old, until upgraded",
-            count_members(older_members)
-        ));
-    }
-    would.extend(
-        usable_tokens
-            .iter()
-            .map(|token| format!("revoke the token {}, which has the old secrets", tokens::name_with_id(token))),
-    );
-    let tokens_ended = usable_tokens.iter().map(|token| token.token.to_string()).collect();
+    would.extend(planned.side_effects());
+    let tokens_ended = planned.usable_tokens.iter().map(|token| token.token.to_string()).collect();
     let plan = DomainRotationPlan { name: &domain.name, generation: domain.generation, members, tokens_ended };
     if !choose::proceed_or_preview(output, args.yes, &would, &plan) {
         return Ok(());
     }
     session.domain_secrets(&domain).await?;
-    // Revoke the tokens first, so that every machine that enrolls until then receives the new secrets.
-    for token in &usable_tokens {
-        session.operator.revoke_token(token.token, "its domain has new secrets").await?;
-    }
+    planned.revoke_tokens(session).await?;
     let delivered = session.operator.rotate_domain(&domain.id).await.map_err(resumable_error)?;
     let rotation = DomainRotationPlan { generation: delivered.generation, members: delivered.member_count, ..plan };
     output.result(DomainRotateReport { acted: true, rotation, left_out: &delivered.revoked_members }, || {

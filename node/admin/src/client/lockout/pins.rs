@@ -1,0 +1,246 @@
+//! The snapshots that a lockout pins, so that the good state outlasts the holds and the retention rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control::{retention::KeepReason, snapshots::Moment};
+use node_host::human;
+use node_session::{command, error::CliError, session::OperatorSession};
+use protocol::{
+    ids::{ClientId, SnapshotId},
+    replicated::{Disposition, DispositionAction, SnapshotRecord},
+    time::UnixMillis,
+    wire::{ClientStatus, SnapshotReview},
+};
+
+use crate::client::comparisons;
+
+/// The most ids in an advised command.
+const LISTED_MAX: usize = 12;
+
+/// The snapshots of a machine's good state.
+pub(super) struct GoodSnapshots {
+    client: ClientId,
+    review: SnapshotReview,
+    /// All of them, oldest first.
+    pub(super) ids: Vec<SnapshotId>,
+    /// The time of the newest.
+    newest: Option<UnixMillis>,
+    /// The reasons to doubt that they are good.
+    pub(super) warnings: Vec<String>,
+}
+
+/// Fails unless a restore at this time would find a snapshot.
+pub(super) fn require_snapshot_until(listed: &[SnapshotRecord], time: UnixMillis) -> Result<(), CliError> {
+    if !Moment::At(time).newest_of_each_series(listed).is_empty() {
+        return Ok(());
+    }
+    let hint = match Moment::Now.snapshots(listed).iter().find(|snapshot| snapshot.commit.complete) {
+        Some(oldest) => {
+            format!("Its oldest is from {}. Give that time or a later one.", human::time(oldest.taken_at()))
+        }
+        None => "Leave out the time.".to_owned(),
+    };
+    let message = format!("nothing was changed, because the machine has no snapshot up to {}", human::time(time));
+    Err(CliError::not_found(message).hint(hint))
+}
+
+impl GoodSnapshots {
+    /// Has the orchestrators compare the newest snapshots first, because only that reveals an attack in them.
+    pub(super) async fn fetch(
+        session: &OperatorSession,
+        client: &ClientStatus,
+        good_until: Option<UnixMillis>,
+    ) -> Result<Self, CliError> {
+        let client = client.enrollment.client;
+        let review = comparisons::await_review(session, client).await?;
+        let listed = session.operator.snapshots(client).await?;
+        Ok(Self::choose(client, review, &listed, good_until))
+    }
+
+    fn choose(
+        client: ClientId,
+        review: SnapshotReview,
+        listed: &[SnapshotRecord],
+        good_until: Option<UnixMillis>,
+    ) -> Self {
+        let before_loss = time_before_first_loss(listed);
+        let mut chosen = Vec::new();
+        let mut warnings = Vec::new();
+        if let Some(time) = good_until {
+            chosen = state_at(Moment::At(time), listed);
+            if let Some(before_loss) = before_loss.filter(|_| chosen.iter().any(|snapshot| snapshot.looks_attacked())) {
+                warnings.push(format!(
+                    "Warning: files in the snapshots of that time look attacked already. Repeat the lockout with the \
+                     time {}.",
+                    before_loss.utc()
+                ));
+            }
+            chosen.retain(|snapshot| !snapshot.looks_attacked());
+        }
+        if good_until.is_none() || before_loss.is_some() {
+            chosen.extend(state_at(Moment::LastGood, listed));
+        }
+        // A job without a hold may have stored a part of the attack too.
+        if let Some(time) = before_loss {
+            chosen.extend(state_at(Moment::At(time), listed));
+        }
+
+        let uncompared = last_compared(&review, listed);
+        if good_until.is_none() && !uncompared.is_empty() {
+            chosen.extend(uncompared);
+            warnings.push(
+                "Warning: the orchestrators have not compared the newest snapshots yet, so an attack in them is \
+                 unnoticed. Repeat the lockout in a few minutes, or with a time before the attack."
+                    .to_owned(),
+            );
+        } else if good_until.is_none() && before_loss.is_none() && !chosen.is_empty() {
+            warnings.push(
+                "Nuthatch has noticed no attack, so the newest snapshots count as good. If they are not, repeat the \
+                 lockout with a time before the attack."
+                    .to_owned(),
+            );
+        }
+
+        let by_time: BTreeSet<_> = chosen.iter().map(|snapshot| (snapshot.taken_at(), snapshot.id)).collect();
+        let newest = by_time.last().map(|(time, _)| *time);
+        Self { client, review, ids: by_time.into_iter().map(|(_, id)| id).collect(), newest, warnings }
+    }
+
+    /// Their number and their age, as the object of "pin".
+    pub(super) fn description(&self) -> String {
+        let Some(newest) = self.newest else { return "no snapshot, because it has no good one".to_owned() };
+        format!("{}, the newest from {}", human::counted(self.ids.len() as u64, "good snapshot"), human::time(newest))
+    }
+
+    /// Those that had no pin at the time of the review.
+    fn unpinned(&self) -> Vec<SnapshotId> {
+        let reviewed = self.review.snapshots.items.iter();
+        let pinned = reviewed.filter(|snapshot| snapshot.disposition == Some(Disposition::Pinned));
+        let pinned: BTreeSet<SnapshotId> = pinned.map(|snapshot| snapshot.record.id).collect();
+        self.ids.iter().copied().filter(|id| !pinned.contains(id)).collect()
+    }
+
+    pub(super) async fn pin(&self, session: &OperatorSession) -> Result<(), CliError> {
+        let reviewed = (self.client, &self.review);
+        Ok(session.operator.change_dispositions(reviewed, DispositionAction::Pin, &self.unpinned()).await?)
+    }
+
+    /// The way to end the pins. It never names an earlier pin, which may have another purpose.
+    pub(super) fn unpin_advice(&self) -> Option<String> {
+        self.newest?;
+        let client = self.client.short();
+        let unpin = command!("nuthatch snapshot unpin --client {}", client);
+        let new_pins = self.unpinned();
+        let step = if (1..=LISTED_MAX).contains(&new_pins.len()) {
+            format!("run {}", unpin.args(new_pins.iter().map(SnapshotId::short)))
+        } else {
+            let list = command!("nuthatch snapshot retention {}", client);
+            format!("list them with {list}, and run {}", unpin.words("ID"))
+        };
+        Some(format!("Pinned snapshots never expire. When you have checked the files of every job, {step}."))
+    }
+}
+
+/// The last snapshot of each series at a moment, and the held ones before it. Those have the disks and sources that it
+/// lacks, and a restore takes them from there.
+fn state_at(moment: Moment, listed: &[SnapshotRecord]) -> Vec<&SnapshotRecord> {
+    let mut state = moment.newest_of_each_series(listed);
+    state.extend(moment.snapshots(listed).into_iter().filter(|snapshot| snapshot.is_held()));
+    state
+}
+
+/// The time of the last good snapshot of the series that lost data first.
+fn time_before_first_loss(listed: &[SnapshotRecord]) -> Option<UnixMillis> {
+    let newest: BTreeSet<SnapshotId> =
+        Moment::Now.newest_of_each_series(listed).into_iter().map(|snapshot| snapshot.id).collect();
+    let last_good = Moment::LastGood.newest_of_each_series(listed).into_iter();
+    last_good.filter(|snapshot| !newest.contains(&snapshot.id)).map(SnapshotRecord::taken_at).min()
+}
+
+/// For each series with snapshots that await their comparison, the one that they will be compared with.
+fn last_compared<'a>(review: &SnapshotReview, listed: &'a [SnapshotRecord]) -> Vec<&'a SnapshotRecord> {
+    let mut oldest_by_series = BTreeMap::new();
+    for reviewed in review.snapshots.items.iter().filter(|reviewed| KeepReason::Unmeasured.keeps(reviewed)) {
+        oldest_by_series.entry(reviewed.record.commit.series).or_insert(reviewed.record.id);
+    }
+    let is_oldest = |snapshot: &&SnapshotRecord| oldest_by_series.get(&snapshot.commit.series) == Some(&snapshot.id);
+    Moment::LastGood.snapshots(listed).into_iter().filter(is_oldest).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{ids::SeriesId, replicated::Findings, wire::ReviewedSnapshot};
+
+    use super::*;
+    use crate::testing::{LISTED, PINNED, id, in_series, kept_for, review_of, snapshot};
+
+    /// A snapshot of this series, which was taken on the day of its number.
+    fn of(series: u8, number: u8) -> ReviewedSnapshot {
+        in_series(SeriesId([series; 16]), snapshot(number, LISTED))
+    }
+
+    fn held(mut snapshot: ReviewedSnapshot) -> ReviewedSnapshot {
+        snapshot.record.more.set(SnapshotRecord::HELD, &());
+        snapshot
+    }
+
+    fn held_for_gap(mut snapshot: ReviewedSnapshot) -> ReviewedSnapshot {
+        snapshot.record.more.set(SnapshotRecord::HELD_FOR_GAP, &());
+        held(snapshot)
+    }
+
+    fn attacked(mut snapshot: ReviewedSnapshot) -> ReviewedSnapshot {
+        snapshot.record.set_findings(&Findings { excluded: None, looks_attacked: true });
+        snapshot
+    }
+
+    fn choose(history: &[ReviewedSnapshot], last_good_day: Option<u8>) -> GoodSnapshots {
+        let listed: Vec<SnapshotRecord> = history.iter().map(|reviewed| reviewed.record.clone()).collect();
+        let good_until = last_good_day.map(|day| snapshot(day, LISTED).record.at);
+        GoodSnapshots::choose(ClientId([1; 16]), review_of(history.to_vec()), &listed, good_until)
+    }
+
+    #[test]
+    fn every_series_keeps_its_last_good_snapshot_and_the_one_before_the_first_loss() {
+        let history =
+            [of(1, 1), of(2, 2), of(3, 3), held(of(1, 4)), held(of(2, 5)), attacked(of(1, 6)), of(2, 7), of(3, 8)];
+        let good = choose(&history, None);
+        assert_eq!(good.ids, [2, 3, 4, 5, 8].map(id));
+        assert_eq!(good.warnings, [""; 0]);
+    }
+
+    #[test]
+    fn a_snapshot_that_fills_a_gap_is_pinned() {
+        assert_eq!(choose(&[of(1, 1), held_for_gap(of(1, 2)), of(1, 3), of(1, 4)], None).ids, [2, 4].map(id));
+    }
+
+    #[test]
+    fn a_time_replaces_the_newest_snapshots_if_no_attack_was_noticed() {
+        let history = [of(1, 1), of(2, 2), of(1, 3), of(2, 4)];
+        let newest = choose(&history, None);
+        assert_eq!(newest.ids, [3, 4].map(id));
+        assert!(newest.warnings[0].contains("noticed no attack"));
+        assert_eq!(choose(&history, Some(2)).ids, [1, 2].map(id));
+    }
+
+    #[test]
+    fn a_time_within_the_attack_is_warned_of_and_pins_nothing_of_it() {
+        let good = choose(&[held(of(1, 1)), attacked(of(1, 2))], Some(2));
+        assert_eq!(good.ids, [id(1)]);
+        assert!(good.warnings[0].contains("1970-01-02 00:00:00 UTC"), "{:?}", good.warnings);
+    }
+
+    #[test]
+    fn the_snapshot_before_uncompared_ones_is_pinned_with_a_warning() {
+        let uncompared = |number| kept_for(KeepReason::Unmeasured, of(1, number));
+        let good = choose(&[of(1, 1), uncompared(2), uncompared(3), uncompared(4)], None);
+        assert_eq!(good.ids, [2, 4].map(id));
+        assert!(good.warnings[0].contains("not compared"));
+    }
+
+    #[test]
+    fn the_advice_spares_an_earlier_pin() {
+        let advice = choose(&[snapshot(1, PINNED), of(2, 2)], None).unpin_advice().unwrap();
+        assert!(advice.ends_with(&format!("--client {} {}`.", ClientId([1; 16]).short(), id(2).short())), "{advice}");
+    }
+}
