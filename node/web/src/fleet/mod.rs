@@ -35,7 +35,7 @@ use protocol::{crypto::encryption::EncryptedBox, time::UnixMillis};
 pub(super) use self::policies::preview::PolicyEffectsView;
 use self::{
     cluster::{alert_targets, health},
-    machine::{holds, order_restore, recovery, runs, snapshots},
+    machine::{holds, lockout, order_restore, recovery, runs, snapshots},
     policies::{editor, simple_form},
     storage::{new_copy, sheet},
 };
@@ -179,6 +179,7 @@ pub(super) fn router(fleet: Arc<FleetState>) -> Router {
         .route("/fleet/{client}/snapshots", get(snapshots::show).merge(post(snapshots::submit)))
         .route("/fleet/{client}/errors", post(runs::ask_for_errors))
         .route("/fleet/{client}/holds", get(holds::preview_release).merge(post(holds::release)))
+        .route("/fleet/{client}/lockout", get(lockout::preview).merge(post(lockout::submit)))
         .route("/fleet/{client}/restore", get(order_restore::show).merge(post(order_restore::submit)))
         .route("/fleet/{client}/recovery", get(recovery::show).merge(post(recovery::create)))
         .route("/fleet/{client}/kit", get(sheet::show_kit).merge(post(sheet::check_kit)))

@@ -14,6 +14,7 @@ const ALLOWED_PAGES: &[&str] = &[
     "/fleet/{client}",
     "/fleet/{client}/settings",
     "/fleet/{client}/holds",
+    "/fleet/{client}/lockout",
     "/fleet/{client}/snapshots",
     "/storage",
     "/storage/copy",
@@ -38,6 +39,8 @@ const ALLOWED_FORMS: &[(&str, AllowedUses)] = &[
     ("/fleet/{client}", AllowedUses::Only("action", MACHINE_ACTIONS)),
     ("/fleet/{client}/settings", AllowedUses::All),
     ("/fleet/{client}/holds", AllowedUses::All),
+    // Its handler creates a recovery token only for a household.
+    ("/fleet/{client}/lockout", AllowedUses::All),
     ("/fleet/{client}/snapshots", AllowedUses::Only("action", &["pin", "unpin", "forget", "undelete"])),
     // A copy on a disk would write wherever the service can, and start a process.
     ("/storage/copy", AllowedUses::Only("kind", &["bucket"])),

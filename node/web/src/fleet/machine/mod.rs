@@ -1,11 +1,12 @@
 //! The page of one machine: its health issues, its running backup, its jobs, its history and its orders.
 //!
-//! `actions` handles its buttons, and `runs` draws its history. `snapshots`, `holds`, `order_restore` and `recovery`
-//! are the pages below it, which find their machine with `chosen`. `standing` has what the overview shows too.
+//! `actions` handles its buttons, and `runs` draws its history. `snapshots`, `holds`, `lockout`, `order_restore` and
+//! `recovery` are the pages below it, which find their machine with `chosen`. `standing` has what the overview shows too.
 
 pub(super) mod actions;
 pub(super) mod chosen;
 pub(super) mod holds;
+pub(super) mod lockout;
 pub(super) mod order_restore;
 pub(super) mod recovery;
 mod run_chart;
@@ -114,6 +115,8 @@ struct MachinePage {
     /// The first and the last date on which a pause can end.
     pause_dates: (String, String),
     held: Vec<HeldSnapshotRow>,
+    /// Whether a hold is for lost or replaced data, and the machine still has its keys.
+    may_be_attacked: bool,
     snapshot_count: String,
     orders: Vec<OrderRow>,
     runs: Option<RunsSection>,
@@ -349,6 +352,7 @@ pub(super) async fn show(
             .map(|passed| (RelativeTime::new(passed.at, now), check::scope_text(passed)))
             .collect(),
         pause_dates: pause_dates(now),
+        may_be_attacked: !client.revoked && snapshots.iter().any(SnapshotRecord::is_held_for_loss),
         held: snapshots
             .iter()
             .filter(|snapshot| snapshot.is_held())
