@@ -90,7 +90,7 @@ impl Lockout {
         steps.extend(rotation.side_effects());
         steps.push(self.route.preview_step().to_owned());
 
-        let warnings = [good.warnings.as_slice(), &self.clone_warnings].concat();
+        let warnings = [good.warning.as_slice(), &self.clone_warnings].concat();
         Ok(LockoutPreview { steps, warnings, pinned: good.ids })
     }
 
@@ -144,7 +144,7 @@ impl Lockout {
             let deliver = command!("nuthatch domain deliver {}", self.domain.name);
             notes.push(format!("After the recovery, run {deliver} here to give the replacement the new secret."));
         }
-        notes.extend_from_slice(&good.warnings);
+        notes.extend(good.warning.clone());
         notes.extend_from_slice(&self.clone_warnings);
         notes.extend(good.unpin_advice());
         Ok(LockoutOutcome { summary, recovery_token, notes, pinned: good.ids })

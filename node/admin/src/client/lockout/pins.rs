@@ -17,6 +17,11 @@ use crate::client::comparisons;
 /// The most ids in an advised command.
 const LISTED_MAX: usize = 12;
 
+const UNCOMPARED: &str = "Warning: the orchestrators have not compared the newest snapshots yet, so an attack in them is \
+                          unnoticed. Repeat the lockout in a few minutes, or with a time before the attack.";
+const UNNOTICED: &str = "Nuthatch has noticed no attack, so the newest snapshots count as good. If they are not, repeat \
+                         the lockout with a time before the attack.";
+
 /// The snapshots of a machine's good state.
 pub(super) struct GoodSnapshots {
     client: ClientId,
@@ -25,8 +30,8 @@ pub(super) struct GoodSnapshots {
     pub(super) ids: Vec<SnapshotId>,
     /// The time of the newest.
     newest: Option<UnixMillis>,
-    /// The reasons to doubt that they are good.
-    pub(super) warnings: Vec<String>,
+    /// The reason to doubt that they are good.
+    pub(super) warning: Option<String>,
 }
 
 /// Fails unless a restore at this time would find a snapshot.
@@ -63,47 +68,36 @@ impl GoodSnapshots {
         listed: &[SnapshotRecord],
         good_until: Option<UnixMillis>,
     ) -> Self {
-        let before_loss = time_before_first_loss(listed);
+        let loss = FirstLoss::of(listed);
         let mut chosen = Vec::new();
-        let mut warnings = Vec::new();
-        if let Some(time) = good_until {
-            chosen = state_at(Moment::At(time), listed);
-            if let Some(before_loss) = before_loss.filter(|_| chosen.iter().any(|snapshot| snapshot.looks_attacked())) {
-                warnings.push(format!(
-                    "Warning: files in the snapshots of that time look attacked already. Repeat the lockout with the \
-                     time {}.",
-                    before_loss.utc()
-                ));
-            }
-            chosen.retain(|snapshot| !snapshot.looks_attacked());
-        }
-        if good_until.is_none() || before_loss.is_some() {
+        if good_until.is_none() || loss.is_some() {
             chosen.extend(state_at(Moment::LastGood, listed));
         }
         // A job without a hold may have stored a part of the attack too.
-        if let Some(time) = before_loss {
-            chosen.extend(state_at(Moment::At(time), listed));
+        if let Some(loss) = &loss {
+            chosen.extend(state_at(Moment::At(loss.last_good), listed));
+            chosen.extend(state_at(Moment::At(UnixMillis(loss.first_seen.0.saturating_sub(1))), listed));
         }
 
-        let uncompared = last_compared(&review, listed);
-        if good_until.is_none() && !uncompared.is_empty() {
-            chosen.extend(uncompared);
-            warnings.push(
-                "Warning: the orchestrators have not compared the newest snapshots yet, so an attack in them is \
-                 unnoticed. Repeat the lockout in a few minutes, or with a time before the attack."
-                    .to_owned(),
-            );
-        } else if good_until.is_none() && before_loss.is_none() && !chosen.is_empty() {
-            warnings.push(
-                "Nuthatch has noticed no attack, so the newest snapshots count as good. If they are not, repeat the \
-                 lockout with a time before the attack."
-                    .to_owned(),
-            );
-        }
+        let warning = match good_until {
+            Some(time) => {
+                let state = state_at(Moment::At(time), listed);
+                let is_too_late = state.iter().any(|snapshot| snapshot.looks_attacked());
+                chosen.extend(state);
+                loss.filter(|_| is_too_late).map(too_late_warning)
+            }
+            None => {
+                let uncompared = last_compared(&review, listed);
+                let is_compared = uncompared.is_empty();
+                chosen.extend(uncompared);
+                if is_compared { doubt_about_holds(loss) } else { Some(UNCOMPARED.to_owned()) }
+            }
+        };
+        chosen.retain(|snapshot| !snapshot.looks_attacked());
 
         let by_time: BTreeSet<_> = chosen.iter().map(|snapshot| (snapshot.taken_at(), snapshot.id)).collect();
         let newest = by_time.last().map(|(time, _)| *time);
-        Self { client, review, ids: by_time.into_iter().map(|(_, id)| id).collect(), newest, warnings }
+        Self { client, review, ids: by_time.into_iter().map(|(_, id)| id).collect(), newest, warning }
     }
 
     /// Their number and their age, as the object of "pin".
@@ -149,12 +143,49 @@ fn state_at(moment: Moment, listed: &[SnapshotRecord]) -> Vec<&SnapshotRecord> {
     state
 }
 
-/// The time of the last good snapshot of the series that lost data first.
-fn time_before_first_loss(listed: &[SnapshotRecord]) -> Option<UnixMillis> {
-    let newest: BTreeSet<SnapshotId> =
-        Moment::Now.newest_of_each_series(listed).into_iter().map(|snapshot| snapshot.id).collect();
-    let last_good = Moment::LastGood.newest_of_each_series(listed).into_iter();
-    last_good.filter(|snapshot| !newest.contains(&snapshot.id)).map(SnapshotRecord::taken_at).min()
+/// The earliest loss that keeps a series from being good up to its newest snapshot.
+struct FirstLoss {
+    /// The time of the last good snapshot of that series.
+    last_good: UnixMillis,
+    /// The time of the first later snapshot, in any series, that is not good.
+    first_seen: UnixMillis,
+    /// Whether a series without a noticed loss has a snapshot after `last_good`.
+    has_unheld_series: bool,
+}
+
+impl FirstLoss {
+    fn of(listed: &[SnapshotRecord]) -> Option<Self> {
+        let ids =
+            |snapshots: Vec<&SnapshotRecord>| snapshots.iter().map(|snapshot| snapshot.id).collect::<BTreeSet<_>>();
+        let newest = ids(Moment::Now.newest_of_each_series(listed));
+        let good = ids(Moment::LastGood.snapshots(listed));
+        let last_of_series = Moment::LastGood.newest_of_each_series(listed).into_iter();
+        let (unheld, ended): (Vec<_>, Vec<_>) = last_of_series.partition(|snapshot| newest.contains(&snapshot.id));
+
+        let last_good = ended.into_iter().map(SnapshotRecord::taken_at).min()?;
+        let bad_times = listed.iter().filter(|snapshot| !good.contains(&snapshot.id)).map(SnapshotRecord::taken_at);
+        let first_seen = bad_times.filter(|time| *time > last_good).min().unwrap_or(last_good);
+        let has_unheld_series = unheld.iter().any(|snapshot| snapshot.taken_at() > last_good);
+        Some(Self { last_good, first_seen, has_unheld_series })
+    }
+}
+
+/// The warning for an admin who has given no time, if the holds may have missed the attack or a part of it.
+fn doubt_about_holds(loss: Option<FirstLoss>) -> Option<String> {
+    let Some(loss) = loss else { return Some(UNNOTICED.to_owned()) };
+    loss.has_unheld_series.then(|| {
+        format!(
+            "Not every job has a hold, and the newest snapshots of the others count as good. If they are not, repeat \
+             the lockout with the time {}.",
+            loss.last_good.utc()
+        )
+    })
+}
+
+/// The warning for an admin whose time lies within the attack.
+fn too_late_warning(loss: FirstLoss) -> String {
+    let time = loss.last_good.utc();
+    format!("Warning: the snapshots of that time look attacked already. Repeat the lockout with the time {time}.")
 }
 
 /// For each series with snapshots that await their comparison, the one that they will be compared with.
@@ -206,7 +237,14 @@ mod tests {
             [of(1, 1), of(2, 2), of(3, 3), held(of(1, 4)), held(of(2, 5)), attacked(of(1, 6)), of(2, 7), of(3, 8)];
         let good = choose(&history, None);
         assert_eq!(good.ids, [2, 3, 4, 5, 8].map(id));
-        assert_eq!(good.warnings, [""; 0]);
+        assert!(good.warning.unwrap().contains("Not every job has a hold"));
+        assert_eq!(choose(&history[3..7], None).warning, None);
+    }
+
+    #[test]
+    fn a_job_without_a_hold_keeps_its_snapshot_from_before_the_loss_was_seen() {
+        let history = [of(2, 1), held(of(1, 2)), of(2, 3), of(2, 4), attacked(of(1, 5)), of(2, 6)];
+        assert_eq!(choose(&history, None).ids, [1, 2, 4, 6].map(id));
     }
 
     #[test]
@@ -219,7 +257,7 @@ mod tests {
         let history = [of(1, 1), of(2, 2), of(1, 3), of(2, 4)];
         let newest = choose(&history, None);
         assert_eq!(newest.ids, [3, 4].map(id));
-        assert!(newest.warnings[0].contains("noticed no attack"));
+        assert!(newest.warning.unwrap().contains("noticed no attack"));
         assert_eq!(choose(&history, Some(2)).ids, [1, 2].map(id));
     }
 
@@ -227,7 +265,7 @@ mod tests {
     fn a_time_within_the_attack_is_warned_of_and_pins_nothing_of_it() {
         let good = choose(&[held(of(1, 1)), attacked(of(1, 2))], Some(2));
         assert_eq!(good.ids, [id(1)]);
-        assert!(good.warnings[0].contains("1970-01-02 00:00:00 UTC"), "{:?}", good.warnings);
+        assert!(good.warning.unwrap().contains("1970-01-02 00:00:00 UTC"));
     }
 
     #[test]
@@ -235,7 +273,7 @@ mod tests {
         let uncompared = |number| kept_for(KeepReason::Unmeasured, of(1, number));
         let good = choose(&[of(1, 1), uncompared(2), uncompared(3), uncompared(4)], None);
         assert_eq!(good.ids, [2, 4].map(id));
-        assert!(good.warnings[0].contains("not compared"));
+        assert!(good.warning.unwrap().contains("not compared"));
     }
 
     #[test]
