@@ -3,6 +3,7 @@
 pub mod agent;
 pub mod fleet;
 pub mod host;
+pub mod household;
 pub mod shared_fleet;
 pub mod trees;
 pub mod waits;
