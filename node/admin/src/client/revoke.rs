@@ -6,7 +6,8 @@ use node_session::{
     create::tokens,
     error::CliError,
     lookup::{choose, choose::PreviewJson, clients},
-    options::{args::HomeArgs, until::UntilTime, value_parsers},
+    options::{args::HomeArgs, value_parsers},
+    selection::moment::TypedMoment,
     session::OperatorSession,
     terminal::{json_help, output::CommandOutput},
 };
@@ -18,7 +19,7 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::lockout::{Lockout, ReplacementRoute};
+use super::lockout::{Lockout, ReplacementRoute, resolve_good_until};
 
 /// Revoke a machine's access permanently, or lock it out after an attack.
 ///
@@ -53,9 +54,9 @@ pub struct ClientRevokeArgs {
     /// The last time at which the machine was good, for an attack that no hold has noticed.
     ///
     /// A date means the end of that day. A time is local unless it ends with Z or an offset.
-    #[arg(long = "at", value_name = "TIME", value_parser = UntilTime::parse, requires = "compromised")]
+    #[arg(long = "at", value_name = "TIME", value_parser = TypedMoment::parse, requires = "compromised")]
     #[arg(conflicts_with_all = ["keys_only", "with_token"])]
-    good_until: Option<UntilTime>,
+    good_until: Option<TypedMoment>,
     /// Also revoke the token that the machine enrolled with, so that nobody can use it to enroll again.
     #[arg(long)]
     with_token: bool,
@@ -160,7 +161,7 @@ async fn lock_out(
     mut report: ClientRevokeReport<'_>,
     output: CommandOutput,
 ) -> Result<(), CliError> {
-    let good_until = args.good_until.map(|time| time.resolve(session.env().clock.now())).transpose()?;
+    let good_until = resolve_good_until(args.good_until, session.env().clock.now())?;
     let lockout = Lockout::prepare(session, client, good_until, ReplacementRoute::of(client)).await?;
     let notes = if args.yes {
         let outcome = lockout.apply(session, &args.reason).await?;

@@ -6,6 +6,5 @@ pub mod patterns;
 pub(crate) mod period;
 pub mod report_period;
 pub mod since;
-pub mod until;
 pub mod value_parsers;
 pub mod windows_shells;

@@ -7,8 +7,11 @@ mod replacement;
 
 use std::time::Duration;
 
+use control::snapshots::Moment;
 use node_host::{human, text::escape_controls};
-use node_session::{command, error::CliError, lookup::domain::domains, session::OperatorSession};
+use node_session::{
+    command, error::CliError, lookup::domain::domains, selection::moment::TypedMoment, session::OperatorSession,
+};
 use protocol::{ids::SnapshotId, record::Domain, time::UnixMillis, wire::ClientStatus};
 
 use self::pins::GoodSnapshots;
@@ -52,6 +55,19 @@ pub struct LockoutOutcome {
     pub notes: Vec<String>,
     /// The pinned snapshots of the good state.
     pub pinned: Vec<SnapshotId>,
+}
+
+/// The time up to which the admin calls the machine good, or `None` if the holds decide. It ends a second, so that it
+/// selects the same snapshots once it is printed and typed again.
+pub fn resolve_good_until(typed: Option<TypedMoment>, now: UnixMillis) -> Result<Option<UnixMillis>, CliError> {
+    let Some(Moment::At(time)) = typed.map(TypedMoment::resolve).transpose()? else { return Ok(None) };
+    let end_of_second = |time: UnixMillis| UnixMillis(time.0 / 1000 * 1000 + 999);
+    if time > end_of_second(now) {
+        return Err(
+            CliError::usage(format!("{} is in the future", human::time(time))).hint("Give a time before the attack.")
+        );
+    }
+    Ok(Some(end_of_second(time)))
 }
 
 impl Lockout {

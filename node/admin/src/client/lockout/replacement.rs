@@ -67,16 +67,16 @@ impl ReplacementRoute {
 
         let first_step = match self {
             Self::RecoveryKey => {
-                let guided = command!("nuthatch recover").as_written();
-                let guided = if good_until.is_some() { at_moment(guided) } else { guided };
+                let guided = at_moment(command!("nuthatch recover"));
                 format!(
                     "On a clean machine, run {guided} as root or administrator, and paste this line. It works once, \
                      within a day."
                 )
             }
             Self::Escrow => format!(
-                "Save this line as a file on a clean machine, within a day. Get the keys with {}, and run {} there.",
-                command!("nuthatch escrow recover"),
+                "Save this line as a file on a clean machine, within a day. Get the keys from escrow, beginning with {}, \
+                 and run {} there.",
+                command!("nuthatch escrow request {} --output REQUEST", id),
                 by_token.words("--kit-file KEYS")
             ),
             Self::TokenFromTerminal => format!(
@@ -93,7 +93,7 @@ impl ReplacementRoute {
             Self::ReadOnly => format!(
                 "It is revoked permanently, so no machine can take over. Run {}, and on a clean machine {}.",
                 command!("nuthatch token create --recover {} --read-only --output FILE", id),
-                at_moment(command!("nuthatch restore latest FOLDER --kit-file - --token-file FILE"))
+                at_moment(command!("nuthatch restore latest:/ FOLDER --kit-file - --token-file FILE"))
             ),
         };
 

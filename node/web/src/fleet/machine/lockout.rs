@@ -9,8 +9,8 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use node_admin::client::lockout::{Lockout, ReplacementRoute};
-use node_session::options::until::UntilTime;
+use node_admin::client::lockout::{Lockout, ReplacementRoute, resolve_good_until};
+use node_session::selection::moment::TypedMoment;
 use protocol::time::UnixMillis;
 use serde::Deserialize;
 
@@ -57,8 +57,8 @@ impl LockoutForm {
         if self.at.trim().is_empty() {
             return Ok(None);
         }
-        let typed = UntilTime::parse(&self.at).map_err(|why| PageError::invalid(format!("Time: {why}")))?;
-        Ok(Some(typed.resolve(now)?))
+        let typed = TypedMoment::parse(&self.at).map_err(|why| PageError::invalid(format!("Time: {why}")))?;
+        Ok(resolve_good_until(Some(typed), now)?)
     }
 }
 
