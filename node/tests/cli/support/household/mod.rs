@@ -10,7 +10,7 @@
 
 mod machine;
 
-use std::{collections::BTreeMap, fs, path::PathBuf};
+use std::{collections::BTreeMap, fs, path::PathBuf, time::UNIX_EPOCH};
 
 use tempfile::TempDir;
 use testkit::Process;
@@ -33,6 +33,7 @@ const DESK_FOLDERS: [(&str, &str); 4] =
     [("ada", "/home/ada/letters"), ("ada", "/home/ada/work"), ("bob", "/home/bob/school"), ("bob", "/home/bob/videos")];
 /// The documents in each of them. With fewer or smaller ones, a job would be too small for a hold.
 const DOCUMENTS: usize = 24;
+const DAY_SECS: u64 = 86_400;
 const PASSPHRASE: &str = "--passphrase-file /root/passphrase";
 
 pub struct Household {
@@ -43,7 +44,9 @@ pub struct Household {
     /// The fifteen words of the recovery key.
     pub words: String,
     machines: BTreeMap<String, Machine>,
-    /// The days by which the clock is ahead.
+    /// The seconds by which the clock is ahead on day 0. That makes it noon, so no step of a test crosses midnight.
+    start_secs: u64,
+    /// The days that have passed since.
     day: u64,
     dir: TempDir,
 }
@@ -56,6 +59,7 @@ impl Household {
             server_config: String::new(),
             words: String::new(),
             machines: BTreeMap::new(),
+            start_secs: DAY_SECS - (UNIX_EPOCH.elapsed().unwrap().as_secs() + DAY_SECS / 2) % DAY_SECS,
             day: 0,
             dir: tempfile::tempdir().unwrap(),
         };
@@ -167,7 +171,7 @@ impl Household {
     /// Moves the clock of all machines. Only a step of one day counts towards the grace period of expired snapshots.
     pub fn pass_days(&mut self, days: u64) {
         self.day += days;
-        put(&self.path("clock/new"), &format!("+{}d\n", self.day));
+        put(&self.path("clock/new"), &format!("+{}\n", self.start_secs + self.day * DAY_SECS));
         fs::rename(self.path("clock/new"), self.path("clock/offset")).unwrap();
     }
 
