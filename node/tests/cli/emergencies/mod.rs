@@ -3,6 +3,7 @@
 pub mod attestation;
 pub mod former_identities;
 pub mod last_state;
+mod lockout;
 pub mod lost_machine;
 pub mod rebuild;
 pub mod recovery_job;

@@ -24,7 +24,7 @@ struct Household {
     fleet: Fleet,
 }
 
-fn init_household(fleet: &Fleet) -> Done {
+pub fn init_household(fleet: &Fleet) -> Done {
     let password = password_file(fleet, PASSWORD);
     init(fleet, &["--household", "--password-file", &password, "--passphrase-file", &fleet.file("passphrase")])
 }

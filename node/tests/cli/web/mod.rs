@@ -4,6 +4,7 @@ pub mod browser;
 pub mod fleet_page;
 pub mod forms;
 mod household;
+mod lockout;
 pub mod restore_pages;
 pub mod service;
 pub mod unlock;

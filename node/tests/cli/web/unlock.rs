@@ -19,11 +19,11 @@ use crate::{
     },
 };
 
-const UNLOCK: &str = "battery-staple";
+pub const UNLOCK: &str = "battery-staple";
 const SAVE: &str = "set.nice=7&action=save";
 const ASKS: &[&str] = &["Unlock passphrase"];
 
-fn init_admin(fleet: &Fleet, unlock: &str, more: &[&str]) -> Done {
+pub fn init_admin(fleet: &Fleet, unlock: &str, more: &[&str]) -> Done {
     put(&fleet.path("unlock"), unlock);
     let files = ["--passphrase-file", &fleet.file("passphrase"), "--unlock-passphrase-file", &fleet.file("unlock")];
     init(fleet, &[&["--role", "admin"], &files[..], more].concat())
@@ -48,7 +48,7 @@ pub fn with_unlocking(session: &str, reply: &Reply) -> String {
     format!("{session}; {}", cookie.split(';').next().unwrap())
 }
 
-fn unlock(service: &Service, session: &str) -> String {
+pub fn unlock(service: &Service, session: &str) -> String {
     let reply = service.send("POST /unlock", session, &format!("passphrase={UNLOCK}&next=/tokens")).is(303, &[]);
     assert_eq!(reply.header("location"), format!("{URL}/tokens"));
     with_unlocking(session, &reply)
