@@ -68,8 +68,12 @@ fn assert_status_is_healthy(home: &Household) {
     for disk in [HOME_DISK, AWAY_DISK] {
         home.server_with(disk).sh(&format!("nuthatch storage copy run {disk}"));
     }
-    let status = poll_slowly(|| home.machine("server").run("nuthatch status"), |status| status.code == 0);
-    assert!(status.stdout.contains("is healthy; it protects 3 of 3 machines"), "{status:?}");
+    // The free space of the host's disk may cause a warning about the storage.
+    let is_healthy = |text: &str| text.contains("it protects 3 of 3 machines") && !text.contains("desk");
+    poll_slowly(
+        || home.machine("server").run("nuthatch status"),
+        |status| status.code == 0 && is_healthy(&status.stdout),
+    );
 }
 
 /// Lets 60 days pass under rules that keep only the newest snapshot, and restores the state at `time`.
@@ -93,8 +97,10 @@ fn assert_good_state_outlasts_prunes(home: &mut Household, time: &str, output: &
     let undeletion = server.run(&format!("nuthatch snapshot undelete --client desk {oldest}"));
     assert!(undeletion.stderr.contains("purged"), "{undeletion:?}\n{}", server.sh("nuthatch snapshot retention desk"));
 
-    home.machine("spare").sh(&format!("nuthatch restore latest /later --at '{time}'"));
+    home.machine("spare").sh(&format!("nuthatch restore latest:/ /later --at '{time}'"));
     home.assert_desk_restored("spare", "/later", &DESK_SOURCES);
+    let _agent = home.machine("spare").start_node(AGENT_CONFIG, &["client "]);
+    server.json("order verify client:desk");
     assert_status_is_healthy(home);
 
     let pins = |home: &Household| snapshots_of_desk(home).iter().filter(|it| it.to_string().contains("pinned")).count();

@@ -2,6 +2,7 @@
 
 pub mod advice;
 mod at_a_terminal;
+mod attacks;
 mod company;
 mod erasing;
 mod jobs;

@@ -11,7 +11,7 @@ use std::{
         fs::{chown, symlink},
         process::CommandExt as _,
     },
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
@@ -102,48 +102,13 @@ impl Terminals {
     }
 
     fn type_in(&mut self, machine: &str, command: &str, shown: &[String]) -> String {
-        let screen = self.path("screen");
-        let mut terminal = self.command(machine, "script", command);
-        terminal.args(["--quiet", "--return", "/dev/null"]).stdin(Stdio::piped());
-        let mut terminal = terminal.stdout(fs::File::create(&screen).unwrap()).spawn().unwrap();
-        let top = self.dir.path().to_str().unwrap();
-        let printed = || String::from_utf8_lossy(&fs::read(&screen).unwrap()).replace('\r', "").replace(top, "");
-
-        let mut typed = Vec::new();
-        let mut lines_seen = 0;
-        let mut absent = None;
-        for line in shown {
-            if let Some(answer) = line.strip_prefix('>').map(str::trim) {
-                let answer = self.answers.get(answer).map_or(answer, String::as_str);
-                writeln!(terminal.stdin.as_mut().unwrap(), "{answer}").unwrap();
-                typed.extend(answer.lines().filter(|line| line.len() > 1));
-                continue;
-            }
-            // The terminal may echo a passphrase that arrives just before the program hides it.
-            let is_line = |other: &str| form(&without(other, &typed)) == form(line);
-            let mut found = None;
-            polls().find(|()| {
-                let has_ended = terminal.try_wait().unwrap().is_some();
-                found = printed().lines().skip(lines_seen).position(is_line);
-                found.is_some() || has_ended
-            });
-            let Some(position) = found else {
-                absent = Some(line);
-                break;
-            };
-            lines_seen += position + 1;
-        }
-        let status = if absent.is_none() { polls().find_map(|()| terminal.try_wait().unwrap()) } else { None };
-        let _ = terminal.kill();
-        terminal.wait().unwrap();
-
-        let said = without(&printed(), &typed);
+        let script = self.command(machine, "script", command);
+        let (said, failure) = converse(script, &self.path("screen"), shown, &self.answers, self.dir.path().to_str());
         println!("{machine}$ {command}\n{said}");
         let ids = said.lines().filter_map(|line| line.split_once("To stop it: kill ")).flat_map(|it| it.1.split(' '));
         let ids = ids.map(|id| Pid::from_raw(id.parse().unwrap()).unwrap());
         self.started.entry(machine.into()).or_default().extend(ids);
-        assert!(absent.is_none(), "{machine}$ {command}\n{absent:?}\nis not in\n{said}");
-        assert!(status.is_some_and(|status| status.success()), "{machine}$ {command}\n{status:?} after\n{said}");
+        assert_eq!(failure, None, "{machine}$ {command}\n{said}");
         said
     }
 
@@ -156,6 +121,61 @@ impl Terminals {
         assert!(polls().any(|()| !ids.iter().any(runs)) || std::thread::panicking(), "{ids:?} still run");
         stopped
     }
+}
+
+/// Runs a command of `script`, and types the answers in `shown`. Returns its output without those answers and without
+/// the directory `top`, and the way in which it departs from `shown` or fails.
+pub(super) fn converse(
+    mut terminal: Command,
+    screen: &Path,
+    shown: &[String],
+    answers: &BTreeMap<&str, String>,
+    top: Option<&str>,
+) -> (String, Option<String>) {
+    terminal.args(["--quiet", "--return", "/dev/null"]).stdin(Stdio::piped());
+    let mut terminal = terminal.stdout(fs::File::create(screen).unwrap()).spawn().unwrap();
+    let printed = || {
+        let text = String::from_utf8_lossy(&fs::read(screen).unwrap()).replace('\r', "");
+        match top {
+            Some(top) => text.replace(top, ""),
+            None => text,
+        }
+    };
+
+    let mut typed = Vec::new();
+    let mut lines_seen = 0;
+    let mut absent = None;
+    for line in shown {
+        if let Some(answer) = line.strip_prefix('>').map(str::trim) {
+            let answer = answers.get(answer).map_or(answer, String::as_str);
+            writeln!(terminal.stdin.as_mut().unwrap(), "{answer}").unwrap();
+            typed.extend(answer.lines().filter(|line| line.len() > 1));
+            continue;
+        }
+        // The terminal may echo a passphrase that arrives just before the program hides it.
+        let is_line = |other: &str| form(&without(other, &typed)) == form(line);
+        let mut found = None;
+        polls().find(|()| {
+            let has_ended = terminal.try_wait().unwrap().is_some();
+            found = printed().lines().skip(lines_seen).position(is_line);
+            found.is_some() || has_ended
+        });
+        let Some(position) = found else {
+            absent = Some(line);
+            break;
+        };
+        lines_seen += position + 1;
+    }
+    let status = if absent.is_none() { polls().find_map(|()| terminal.try_wait().unwrap()) } else { None };
+    let _ = terminal.kill();
+    terminal.wait().unwrap();
+
+    let failure = match absent {
+        Some(line) => Some(format!("{line:?} is not printed")),
+        None if status.is_some_and(|status| status.success()) => None,
+        None => Some(format!("it ends with {status:?}")),
+    };
+    (without(&printed(), &typed), failure)
 }
 
 fn without(text: &str, typed: &[&str]) -> String {

@@ -25,7 +25,7 @@ use crate::support::{
 };
 
 /// The pages with transcripts. Each continues with the cluster that the previous one leaves.
-const PAGES: [&str; 14] = [
+const PAGES: [&str; 13] = [
     "docs/reference/install-reference.md",
     "docs/backup/backup.md",
     "docs/restore/restore.md",
@@ -37,7 +37,6 @@ const PAGES: [&str; 14] = [
     "docs/fleet/cluster.md",
     "docs/safety/keys.md",
     "docs/emergencies/lost-machine.md",
-    "docs/emergencies/stolen-machine.md",
     "docs/emergencies/lost-admin.md",
     "docs/emergencies/lost-server.md",
 ];
@@ -257,6 +256,8 @@ fn every_page_with_a_transcript_is_run() {
                 super::company::PAGE,
                 super::vault::PAGE,
                 super::migrating::PAGE,
+                super::attacks::RANSOMWARE,
+                super::attacks::STOLEN,
                 QUICK_START,
                 DRILL,
             ])
