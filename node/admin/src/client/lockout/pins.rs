@@ -82,7 +82,7 @@ impl GoodSnapshots {
         let warning = match good_until {
             Some(time) => {
                 let state = state_at(Moment::At(time), listed);
-                let is_too_late = state.iter().any(|snapshot| snapshot.looks_attacked());
+                let is_too_late = state.iter().any(|snapshot| snapshot.is_after_loss());
                 chosen.extend(state);
                 loss.filter(|_| is_too_late).map(too_late_warning)
             }
@@ -185,7 +185,7 @@ fn doubt_about_holds(loss: Option<FirstLoss>) -> Option<String> {
 /// The warning for an admin whose time lies within the attack.
 fn too_late_warning(loss: FirstLoss) -> String {
     let time = loss.last_good.utc();
-    format!("Warning: the snapshots of that time look attacked already. Repeat the lockout with the time {time}.")
+    format!("Warning: that time is after a loss. If the attack caused it, repeat the lockout with the time {time}.")
 }
 
 /// For each series with snapshots that await their comparison, the one that they will be compared with.
