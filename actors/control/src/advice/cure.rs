@@ -27,6 +27,8 @@ pub enum Cure<'a> {
     ShowClient(&'a str),
     /// Revokes a machine that is gone.
     RevokeClient(&'a str),
+    /// Locks out a machine that is stolen or infected.
+    LockOut(&'a str),
     /// Has a machine back up now.
     BackUp(&'a str),
     /// Has a machine check its backups.
@@ -177,6 +179,7 @@ impl Cure<'_> {
             Self::ListClients => "nuthatch client list".into(),
             Self::ShowClient(client) => format!("nuthatch client show {}", word(client)),
             Self::RevokeClient(client) => format!("nuthatch client revoke {}", word(client)),
+            Self::LockOut(client) => format!("nuthatch client revoke {} --compromised", word(client)),
             Self::BackUp(client) => format!("nuthatch order back-up client:{}", word(client)),
             Self::Check(client) => format!("nuthatch order verify client:{}", word(client)),
             Self::Diagnose(client) => format!("nuthatch order diagnose {}", word(client)),

@@ -106,12 +106,22 @@ pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
     };
     let release = format!("If the change is intended, run {}.", Cure::ReleaseHolds(client, id));
     let caveat = if *is_damaged { " The held snapshot is damaged, so its restore may lack files." } else { "" };
+    let lock_out = if *reason == KeepReason::BeforeChange {
+        format!("If it has ransomware, restore nothing on it, and run {} instead.", Cure::LockOut(client))
+    } else {
+        String::new()
+    };
     let problem = match revision {
         Some(revision) => problem
             .cause(format!("The likely cause is policy revision {revision}, which added exclusions at that time."))
             .step(release)
-            .otherwise(format!("{check}{caveat} {restore}")),
-        None => problem.step(format!("{check} {restore}")).otherwise(caveat.trim_start()).otherwise(release),
+            .otherwise(format!("{check}{caveat} {restore}"))
+            .otherwise(lock_out),
+        None => problem
+            .step(format!("{check} {restore}"))
+            .otherwise(lock_out)
+            .otherwise(caveat.trim_start())
+            .otherwise(release),
     };
     problem.into_issue_as(IssueKind::Held, severity)
 }

@@ -159,6 +159,7 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
         | Cure::ScheduleStatus
         | Cure::Recover
         | Cure::RecoverWithNewKit
+        | Cure::LockOut(..)
         | Cure::RevokeClient(..) => {
             StepsOnly(fleet::the_commands_that_show_a_cause_or_replace_a_machine_run_as_advised)
         }

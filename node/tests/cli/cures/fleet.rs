@@ -138,6 +138,7 @@ pub fn the_commands_that_show_a_cause_or_replace_a_machine_run_as_advised() {
         step(cure).on(machine).adding(&answers).typing(&kit).run();
         fleet.client(machine, &["backup"]).well();
     }
+    step(Cure::LockOut("laptop")).run();
     step(Cure::RevokeClient("laptop")).adding(&["--yes"]).run();
     fleet.client("third", &["backup"]).fails(1, "denied", &["was revoked", "If only its keys were revoked"]);
 }

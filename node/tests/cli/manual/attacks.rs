@@ -125,6 +125,8 @@ fn the_steps_after_ransomware_bring_back_every_job() {
     home.back_up_jobs("desk");
     home.install_replacement("spare");
 
+    let advice = || home.machine("server").run("nuthatch snapshot retention desk; nuthatch status --verbose").stdout;
+    poll_slowly(advice, |text| text.contains("nuthatch client revoke desk --compromised"));
     let output = follow(&home, RANSOMWARE);
     assert!(!output.contains("release-holds"), "{output}");
     assert_backups_resume(&mut home, &output);
