@@ -145,6 +145,8 @@ pub struct RestoreOptions {
     /// Whether to restore the stored user and group ids. Otherwise owners are mapped by name where possible,
     /// unless the list of accounts is restored too.
     pub numeric_owners: bool,
+    /// Whether owners are mapped by name even then, because the restored list will not become this machine's.
+    pub keeps_local_accounts: bool,
     /// The data directories in use. Nothing is restored into them.
     pub data_dirs: Vec<PathBuf>,
     /// Turns off the guard against directories that other users may have swapped.

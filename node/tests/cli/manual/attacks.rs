@@ -47,6 +47,8 @@ fn snapshots_of_desk(home: &Household) -> Vec<Value> {
 fn assert_backups_resume(home: &mut Household, output: &str) {
     home.assert_desk_restored("spare", "/recovered", &DESK_SOURCES);
     home.assert_desk_restored("spare", "/", &["home"]);
+    let owners = |machine| home.machine(machine).sh("stat -c '%U %n' /home/*");
+    assert_eq!(owners("spare"), owners("desk"));
     assert_eq!(home.machine("desk").run("nuthatch snapshots --json").json()["code"], "denied");
 
     assert!(output.contains(&format!("nuthatch node run --config {AGENT_CONFIG}")), "{output}");

@@ -95,8 +95,9 @@ pub async fn set_up_and_restore(
         let manifest = snapshot.manifest.clone();
         let keeps_ids = prepared.rights.is_root;
         owners = context.run_blocking(move || OwnerMapping::for_this_machine(&manifest, &*files, keeps_ids)).await;
-        restores_passwd =
-            Box::pin(accounts::will_restore_passwd(&context, (&view, &snapshot), &run, &selector, &prepared)).await?;
+        restores_passwd = !run.options.keeps_local_accounts
+            && Box::pin(accounts::will_restore_passwd(&context, (&view, &snapshot), &run, &selector, &prepared))
+                .await?;
     }
     // The restored files must agree with the restored list of accounts, so their owners keep their ids.
     let unused_mapping = if restores_passwd { std::mem::take(&mut owners) } else { OwnerMapping::default() };

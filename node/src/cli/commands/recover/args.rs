@@ -84,8 +84,8 @@ pub struct RecoverArgs {
     /// Skip files that match this gitignore pattern. May be given several times.
     #[arg(long, value_name = "PATTERN", requires = "to")]
     pub(super) exclude: Vec<String>,
-    /// Restore owners by numeric user and group id instead of by name. A restore that includes /etc/passwd always does
-    /// this.
+    /// Restore owners by numeric user and group id instead of by name. A restore that includes /etc/passwd below --to
+    /// always does this.
     #[arg(long, requires = "to")]
     pub(super) numeric_owners: bool,
     /// As root, restore into directories whose owner or permissions differ from the snapshot, even where another

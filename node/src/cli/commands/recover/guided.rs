@@ -75,7 +75,7 @@ pub async fn ask(
 
 fn ask_token() -> Result<RecoveryToken, CliError> {
     loop {
-        let line = input::ask("Paste the line that \"Replace this machine\" shows on the server's page:", None)?;
+        let line = input::ask("Paste the line that \"Replace this machine\" or the lockout has shown:", None)?;
         match recovery_token::parse(&line) {
             Ok(token) => return Ok(token),
             Err(error) => print_stderr(&format!(

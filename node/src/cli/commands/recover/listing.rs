@@ -6,7 +6,7 @@ use actors_client::{
     ClientRecovery, KitReader, SnapshotReader as _, snapshots,
     snapshots::{ListedSnapshot, SelectionScope},
 };
-use control::snapshots::{SnapshotCaution, SnapshotFilter, SnapshotRef, in_time_order, newest_of_each_job};
+use control::snapshots::{Moment, SnapshotCaution, SnapshotFilter, SnapshotRef, in_time_order, newest_of_each_job};
 use env::Env;
 use node_host::{
     human,
@@ -25,21 +25,25 @@ const LISTED_MAX: usize = 5;
 /// The time for which an unreachable storage may delay the preview. The takeover does not need the storage.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Prints the newest snapshots, or the reason why they cannot be read. It revokes nothing.
-pub async fn show_newest(env: &Env, recovery: &ClientRecovery, output: CommandOutput) {
+/// Prints the newest snapshots at a moment, or the reason why they cannot be read. It revokes nothing.
+pub async fn show_newest(env: &Env, recovery: &ClientRecovery, moment: Moment, output: CommandOutput) {
     if recovery.predecessor.status.snapshots == 0 {
         return;
     }
     let listed = async {
         let mut reader = recovery.open_reader(env).await?;
-        let listed = newest_snapshots(&mut reader).await;
+        let listed = newest_snapshots(&mut reader, moment).await;
         reader.link().close().await;
         listed
     };
     let reason = match tokio::time::timeout(LISTING_TIMEOUT, listed).await {
         Ok(Ok((listed, cautions))) => {
             let lines: Vec<String> = listed.iter().map(snapshot_line).collect();
-            output.note(&format!("Its newest snapshots (the audit log records this reading):\n{}", lines.join("\n")));
+            let when = if moment == Moment::Now { "" } else { " at that moment" };
+            output.note(&format!(
+                "Its newest snapshots{when} (the audit log records this reading):\n{}",
+                lines.join("\n")
+            ));
             for caution in &cautions {
                 output.note(&format!("Warning: {}", CautionWording::of(caution).text));
             }
@@ -69,8 +73,12 @@ pub async fn require_jobs(env: &Env, recovery: &ClientRecovery, jobs: &[JobName]
 }
 
 /// The newest snapshots, and the cautions of `latest`.
-async fn newest_snapshots(reader: &mut KitReader) -> Result<(Vec<ListedSnapshot>, Vec<SnapshotCaution>), RepoError> {
+async fn newest_snapshots(
+    reader: &mut KitReader,
+    moment: Moment,
+) -> Result<(Vec<ListedSnapshot>, Vec<SnapshotCaution>), RepoError> {
     let all = reader.snapshots().await?;
+    let all: Vec<SnapshotRecord> = moment.snapshots(&all).into_iter().cloned().collect();
     let complete = in_time_order(all.iter().filter(|snapshot| snapshot.commit.complete));
     let older_count = complete.len().saturating_sub(LISTED_MAX);
     let newest_of_jobs = newest_of_each_job(complete.iter().copied());

@@ -203,7 +203,7 @@ async fn restore_last_state(
         None => finish_takeover(client, args, output).await?,
     };
 
-    let options = restore_options(args);
+    let options = restore_options(args, target);
     let mut files =
         Box::pin(RecoveryRestore::prepare(env, client, &plan, &destination, options, (output, &reporter))).await?;
     stored_recovery.save(files.client(), &plan.state.layers).await;
@@ -235,11 +235,13 @@ async fn restore_last_state(
     Ok(Some(exit))
 }
 
-fn restore_options(args: &RecoverArgs) -> RestoreOptions {
+fn restore_options(args: &RecoverArgs, target: &Path) -> RestoreOptions {
     RestoreOptions {
         overwrite: args.overwrite.map(Into::into).unwrap_or_default(),
         selection: RestoreSelection { exclude: args.exclude.clone(), ..RestoreSelection::default() },
         numeric_owners: args.numeric_owners,
+        // A guided recovery is on a new installation, whose accounts may have other numbers.
+        keeps_local_accounts: args.is_guided && target.parent().is_some(),
         data_dirs: target::data_dirs(&args.data),
         trust_directories: args.trust_directories,
         lets_all_enter_target: true,

@@ -52,7 +52,7 @@ pub async fn take_over(
     choose_owner(env, &recovery, args, output)?;
     let mut would = preview_lines(&recovery, args);
     if !args.yes && !output.is_json() {
-        Box::pin(listing::show_newest(env, &recovery, output)).await;
+        Box::pin(listing::show_newest(env, &recovery, args.moment.unwrap_or_default(), output)).await;
     }
     if let Some(typed) = args.to.as_deref() {
         would.push(format!(

@@ -224,6 +224,7 @@ fn restore_options(args: &RestoreArgs, output: CommandOutput) -> RestoreOptions 
             ..RestoreSelection::default()
         },
         numeric_owners: args.numeric_owners,
+        keeps_local_accounts: false,
         data_dirs: target::data_dirs(&args.read.data),
         trust_directories: args.trust_directories,
         lets_all_enter_target: false,
