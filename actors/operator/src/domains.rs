@@ -166,16 +166,16 @@ impl Operator {
     /// Gives a domain a new generation and index key, which revoked members do not receive.
     #[env::boxed]
     pub async fn rotate_domain(&self, id: &DomainId) -> Result<SecretDelivery, Failure> {
-        self.rotate_domain_without(id, None).await
+        self.rotate_domain_without(id, &[]).await
     }
 
-    /// Does the same, and also leaves out one member whose recovery kit an attacker may have. Its replacement gets the
+    /// Does the same, and also leaves out the members whose recovery kits an attacker may have. A replacement gets the
     /// secrets from a later recovery token or delivery.
     #[env::boxed]
     pub async fn rotate_domain_without(
         &self,
         id: &DomainId,
-        withheld_from: Option<ClientId>,
+        withheld_from: &[ClientId],
     ) -> Result<SecretDelivery, Failure> {
         let domain_records = self.fetch_domain_records(id).await?;
         let mut secrets = self.decrypt_own_secrets(&domain_records)?;
@@ -225,7 +225,7 @@ impl Operator {
             self.submit_admin_secrets(&domain_records, &secrets).await?;
             self.await_backup_after(applied_before).await?;
         }
-        self.distribute_secrets(id, &secrets, None).await
+        self.distribute_secrets(id, &secrets, &[]).await
     }
 
     /// Sets or clears the escrow key to which a domain's members encrypt their keys. If it is the domain's recovery key
@@ -291,7 +291,7 @@ impl Operator {
         &self,
         id: &DomainId,
         secrets: &Welcome,
-        withheld_from: Option<ClientId>,
+        withheld_from: &[ClientId],
     ) -> Result<SecretDelivery, Failure> {
         let domain_records = self.fetch_domain_records(id).await?;
         let secrets = &mut secrets.clone();
@@ -304,7 +304,7 @@ impl Operator {
         let mut records = Vec::new();
         let clients = self.clients().await?.into_iter().filter(|client| client.enrollment.domain == *id);
         let (left_out, mut members): (Vec<_>, Vec<_>) = clients.partition(ClientStatus::is_permanently_revoked);
-        members.retain(|member| Some(member.enrollment.client) != withheld_from);
+        members.retain(|member| !withheld_from.contains(&member.enrollment.client));
         members.retain(|member| member.custody().unwrap_or_default().generation != generation);
         for member in &members {
             records.push(self.encrypt_for_member(

@@ -108,3 +108,16 @@ fn a_machine_in_escrow_is_replaced_with_the_line_of_the_last_run() {
     fleet.client("spare", &["backup"]).well();
     assert_ne!(generation_of(&fleet, "a"), 0, "the line carries the new secret");
 }
+
+#[test]
+#[ignore = "variation"]
+fn a_second_lockout_gives_the_new_secret_to_neither_exposed_kit() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual"]);
+    for name in ["a", "b"] {
+        fleet.enroll(name, &fleet.token(&[])).well();
+    }
+    for name in ["a", "b"] {
+        fleet.operator(&["client", "revoke", name, "--compromised", "--yes"]).well();
+    }
+    assert_eq!([generation_of(&fleet, "a"), generation_of(&fleet, "b")], [0, 0]);
+}

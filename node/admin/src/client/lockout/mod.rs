@@ -132,10 +132,12 @@ impl Lockout {
         good.pin(session).await?;
 
         // A member's secrets are also encrypted to its kit, with which the attacker could fetch them.
-        let is_kit_exposed = replacement::is_kit_exposed(&self.client);
-        let withheld_from = is_kit_exposed.then_some(self.client.enrollment.client);
+        let mut locked_out = session.domain_members(&self.domain).await?;
+        locked_out.retain(|member| member.revoked);
+        let exposed = locked_out.iter().filter(|member| replacement::is_kit_exposed(member));
+        let withheld_from: Vec<_> = exposed.map(|member| member.enrollment.client).collect();
         session.domain_secrets(&self.domain).await?;
-        session.operator.rotate_domain_without(&self.domain.id, withheld_from).await?;
+        session.operator.rotate_domain_without(&self.domain.id, &withheld_from).await?;
 
         // The token comes last, because it carries the new secret.
         let mut recovery_token = None;
@@ -155,10 +157,18 @@ impl Lockout {
             summary.push(format!("Revoked {count}."));
         }
 
-        let mut notes = self.route.instructions(session, &self.client, self.good_until);
-        if is_kit_exposed && self.route == ReplacementRoute::Kit {
+        let mut notes = self.route.instructions(session, &self.client, good.restore_time);
+        if replacement::is_kit_exposed(&self.client) && self.route == ReplacementRoute::Kit {
             let deliver = command!("nuthatch domain deliver {}", self.domain.name);
             notes.push(format!("After the recovery, run {deliver} here to give the replacement the new secret."));
+        }
+        locked_out.retain(|other| other.enrollment.client != self.client.enrollment.client);
+        for other in locked_out.iter().filter(|other| ReplacementRoute::of(other).creates_token()) {
+            let create = command!("nuthatch token create --recover {}", other.enrollment.client.short());
+            notes.push(format!(
+                "An earlier line for {} no longer works. For a new one, run {create}.",
+                client_label(other)
+            ));
         }
         notes.extend(good.warning.clone());
         notes.extend_from_slice(&self.clone_warnings);

@@ -20,7 +20,7 @@ const LISTED_MAX: usize = 12;
 const UNCOMPARED: &str = "Warning: the orchestrators have not compared the newest snapshots yet, so an attack in them is \
                           unnoticed. Repeat the lockout in a few minutes, or with a time before the attack.";
 const UNNOTICED: &str = "Nuthatch has noticed no attack, so the newest snapshots count as good. If they are not, repeat \
-                         the lockout with a time before the attack.";
+                         the lockout with a time before the attack, before any machine takes over.";
 
 /// The snapshots of a machine's good state.
 pub(super) struct GoodSnapshots {
@@ -32,6 +32,8 @@ pub(super) struct GoodSnapshots {
     newest: Option<UnixMillis>,
     /// The reason to doubt that they are good.
     pub(super) warning: Option<String>,
+    /// The time to restore, if the admin has given one. It precedes a loss that the admin's time follows.
+    pub(super) restore_time: Option<UnixMillis>,
 }
 
 /// Fails unless a restore at this time would find a snapshot.
@@ -79,12 +81,15 @@ impl GoodSnapshots {
             chosen.extend(state_at(Moment::At(UnixMillis(loss.first_seen.0.saturating_sub(1))), listed));
         }
 
+        let mut restore_time = good_until;
         let warning = match good_until {
             Some(time) => {
                 let state = state_at(Moment::At(time), listed);
                 let is_too_late = state.iter().any(|snapshot| snapshot.is_after_loss());
                 chosen.extend(state);
-                loss.filter(|_| is_too_late).map(too_late_warning)
+                let earlier_loss = loss.filter(|_| is_too_late);
+                restore_time = earlier_loss.as_ref().map(|loss| loss.last_good).or(restore_time);
+                earlier_loss.map(too_late_warning)
             }
             None => {
                 let uncompared = last_compared(&review, listed);
@@ -97,7 +102,7 @@ impl GoodSnapshots {
 
         let by_time: BTreeSet<_> = chosen.iter().map(|snapshot| (snapshot.taken_at(), snapshot.id)).collect();
         let newest = by_time.last().map(|(time, _)| *time);
-        Self { client, review, ids: by_time.into_iter().map(|(_, id)| id).collect(), newest, warning }
+        Self { client, review, ids: by_time.into_iter().map(|(_, id)| id).collect(), newest, warning, restore_time }
     }
 
     /// Their number and their age, as the object of "pin".
@@ -176,7 +181,7 @@ fn doubt_about_holds(loss: Option<FirstLoss>) -> Option<String> {
     loss.has_unheld_series.then(|| {
         format!(
             "Not every job has a hold, and the newest snapshots of the others count as good. If they are not, repeat \
-             the lockout with the time {}.",
+             the lockout with the time {}, before any machine takes over.",
             loss.last_good.utc()
         )
     })
@@ -185,7 +190,7 @@ fn doubt_about_holds(loss: Option<FirstLoss>) -> Option<String> {
 /// The warning for an admin whose time lies within the attack.
 fn too_late_warning(loss: FirstLoss) -> String {
     let time = loss.last_good.utc();
-    format!("Warning: that time is after a loss. If the attack caused it, repeat the lockout with the time {time}.")
+    format!("Warning: that time is after a loss, so the command has {time}. If the loss was intended, put yours back.")
 }
 
 /// For each series with snapshots that await their comparison, the one that they will be compared with.
@@ -264,7 +269,7 @@ mod tests {
     #[test]
     fn a_time_within_the_attack_is_warned_of_and_pins_nothing_of_it() {
         let good = choose(&[held(of(1, 1)), attacked(of(1, 2))], Some(2));
-        assert_eq!(good.ids, [id(1)]);
+        assert_eq!((&good.ids[..], good.restore_time), (&[id(1)][..], Some(snapshot(1, LISTED).record.at)));
         assert!(good.warning.unwrap().contains("1970-01-02 00:00:00 UTC"));
     }
 

@@ -130,6 +130,9 @@ pub(crate) async fn submit(
     let good_until = form.good_until(fleet.now())?;
     let command = lockout_command(&page, &machine, good_until);
     fleet.require_admin_for("lock a machine out", &command).await?;
+    if machine.is_households_server(&fleet).await {
+        return Err(PageError::invalid("nothing was changed, because no other machine can take over the server"));
+    }
     // A form that is sent again after the recovery would lock the replacement out.
     if form.certificate != machine.client.enrollment.certificate_number.to_string() {
         return Err(PageError::invalid("nothing was changed, because the machine has got new keys since the preview")
