@@ -1,6 +1,6 @@
 //! The restore that a page offers, both as a request and as the equivalent `restore` command.
 
-use std::{ffi::OsString, io};
+use std::io;
 
 use actors_client::{
     ResourceLimits, RestoreRequest,
@@ -15,7 +15,7 @@ use node_session::{
 };
 use protocol::{
     ids::SnapshotId,
-    path::{Path, PathBuf, from_host, is_windows, to_host},
+    path::{OsString, Path, PathBuf, from_host, is_windows, to_host},
 };
 use repo::{OverwritePolicy, RestoreOptions};
 
