@@ -98,7 +98,7 @@ impl SnapshotReader for Client {
     }
 
     fn rescue_options(&self) -> Rescue {
-        self.locations.rescue_options()
+        if self.is_isolated() { Rescue::CurrentIndex } else { self.locations.rescue_options() }
     }
 
     async fn close(self: Box<Self>) -> Result<(), Failure> {

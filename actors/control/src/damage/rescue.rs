@@ -32,6 +32,8 @@ pub enum Rescue {
     Primary(String),
     /// A location that is read without orchestrators has lost the data.
     OtherLocation,
+    /// The index has come from an orchestrator without a quorum, and may be older than a prune.
+    CurrentIndex,
 }
 
 impl Rescue {
@@ -110,6 +112,12 @@ impl fmt::Display for Rescue {
                      give latest~1 or its id. ",
                     Cure::ReadCopy(copy)
                 )?;
+            }
+            Self::CurrentIndex => {
+                return f.write_str(
+                    "The data may only have moved: the orchestrator that answered has no quorum, and may have missed \
+                     a prune. Add --from-storage, or start the other orchestrators.",
+                );
             }
             Self::OtherLocation => write!(
                 f,

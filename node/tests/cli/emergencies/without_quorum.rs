@@ -11,7 +11,7 @@ use crate::{
         agent::{eventually, polls_every},
         fleet::{Done, Fleet, Node, put, run},
         host::isolated,
-        trees::restored_path,
+        trees::{files_below, put_noise, restored_path},
     },
 };
 
@@ -136,6 +136,26 @@ fn latest_is_outdated_if_the_survivor_lacks_a_snapshot_of_this_machine() {
     cluster.again(&others[0]);
     let (done, _) = eventually(|| restore(&cluster.fleet, "latest"), |(_, content)| content == "second");
     assert_eq!(done.code, 0, "{done:?}");
+}
+
+#[test]
+#[ignore = "needs many seconds of waiting"]
+fn data_that_the_survivor_cannot_find_is_not_called_lost() {
+    let (mut cluster, _) = cluster_with_snapshot();
+    put_noise(&cluster.fleet.path("source/large"), "large", 300_000);
+    back_up(&cluster.fleet, "second");
+    cluster.fleet.enroll("later", &cluster.fleet.token(&[])).well();
+    replicate(&cluster);
+    cluster.stop("two");
+    cluster.stop("three");
+
+    // The survivor sees the same after a prune on the other side of a partition.
+    let objects = files_below(&cluster.fleet.path("storage/objects"));
+    let pack = objects.iter().max_by_key(|object| fs::metadata(object).unwrap().len()).unwrap();
+    fs::remove_file(pack).unwrap();
+    let done = cluster.fleet.client("c", &["restore", "latest", &cluster.fleet.file("back")]);
+    let said = format!("{}{}", done.stdout, done.stderr);
+    assert!(done.code != 0 && said.contains("may only have moved") && !said.contains("restore-trash"), "{done:?}");
 }
 
 #[test]
