@@ -277,6 +277,9 @@ pub const LEDGER_BACKUPS_KEPT: usize = 16;
 /// Pieces of a ledger in one command: it stays below `ENTRY_BYTES_MAX` with the longest
 /// names, and decodes to little memory.
 pub const IMPORT_ITEMS_MAX: usize = 256;
+/// The keyset numbers that a rebuild skips, because the lost cluster may have used them after its backup. Machines refuse
+/// a lower number than they have seen, and a number that is used twice would give two domain secrets the same generation.
+pub const KEYSETS_SKIPPED: u64 = 100;
 /// Entries of the audit trail that are kept: years of what people do, and at most 10 MiB of
 /// a ledger.
 pub const AUDIT_ENTRIES_MAX: usize = 4096;

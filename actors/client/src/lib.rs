@@ -87,7 +87,8 @@ const REMEDY: ReconnectAdvice = ReconnectAdvice {
     after_move: "run `nuthatch reconnect HOST:PORT` with the new address of any one. If they are lost, use `nuthatch restore \
            --from-storage` to read backups without them",
     after_rebuild: "run `nuthatch reconnect HOST:PORT --accept-rebuild` with the address of its orchestrator. If the root \
-              key had been rotated, the admin must then repeat `nuthatch cluster rotate-root`",
+              key had been rotated, the admin must then repeat `nuthatch cluster rotate-root`. If the server was \
+              rolled back instead, `nuthatch status` on it names the next step",
     read_saved_trust: |disk| ClientProfile::load(disk).ok()?.map(|profile| profile.trust()),
 };
 
@@ -103,6 +104,10 @@ pub struct Client {
     verified_hashes: VerifiedHashes,
     /// The policy in that configuration.
     policy: Option<Arc<SignedPolicy>>,
+    /// Whether it has refused an older version of a record since it last fetched the configuration.
+    has_refused_version: SingleWriter<bool>,
+    /// The monotonic time at which it last reported that.
+    outdated_server_reported_at: Option<Duration>,
     /// The key ring custody that orchestrators last confirmed.
     deposited_custody: SingleWriter<Option<Custody>>,
     locations: read::copies::StorageLocations,
@@ -151,6 +156,8 @@ impl Client {
             seen_edition: Hash([0; 32]),
             verified_hashes: VerifiedHashes::default(),
             policy: None,
+            has_refused_version: SingleWriter::new(false),
+            outdated_server_reported_at: None,
             deposited_custody: SingleWriter::new(None),
             locations,
             unreplicated_snapshots: SingleWriter::new(None),
@@ -269,7 +276,7 @@ impl Client {
             records.map(|signed| this.verify_configuration(signed, ConfigurationNeed::Policy)).transpose()
         });
         let Some((configuration, edition)) = watched.await? else { return Ok(false) };
-        self.apply_configuration(&configuration, edition)?;
+        self.apply_configuration(&configuration, edition).await?;
         self.save_trust();
         Ok(true)
     }
@@ -289,7 +296,16 @@ impl Client {
     /// Fetches, verifies and applies the configuration and new domain secrets. `need` says whether an unusable policy
     /// is an error.
     async fn configure_for(&mut self, need: ConfigurationNeed) -> Result<ClientConfiguration, Failure> {
-        let (configuration, edition, index_keys) = self.fetch_configuration(need).await?;
+        self.has_refused_version.write(|has_refused| *has_refused = false);
+        let fetched = self.fetch_configuration(need).await;
+        let is_usable = fetched.as_ref().is_ok_and(|(configuration, ..)| configuration.policy_failure.is_none());
+        let has_refused_keyset = fetched.as_ref().is_err_and(control::advice::sentences::is_outdated_cluster);
+        let has_refused = has_refused_keyset || *self.has_refused_version.read();
+        if has_refused && !is_usable {
+            self.report_outdated_server().await;
+        }
+
+        let (configuration, edition, index_keys) = fetched?;
         if let Some(index_keys) = index_keys {
             self.welcome.index.add_missing(&index_keys);
             configuration.add_generations(
@@ -298,7 +314,7 @@ impl Client {
                 &mut self.welcome,
             );
         }
-        self.apply_configuration(&configuration, edition)?;
+        self.apply_configuration(&configuration, edition).await?;
         Ok(configuration)
     }
 
@@ -335,8 +351,10 @@ impl Client {
             Arc::make_mut(&mut configuration.policy).layers.system = self.env.files.system();
             // A connection may outlive every orchestrator that it began with.
             self.link.learn_records(&configuration.records)?;
-            configuration.policy_failure =
-                self.profile.check_floors(&configuration.record_versions()).err().or(configuration.policy_failure);
+            if let Err(refusal) = self.profile.check_floors(&configuration.record_versions()) {
+                self.has_refused_version.write(|has_refused| *has_refused = true);
+                configuration.policy_failure = Some(refusal);
+            }
             if need == ConfigurationNeed::Policy
                 && let Some(failure) = &configuration.policy_failure
             {
@@ -349,7 +367,7 @@ impl Client {
     }
 
     /// Applies a configuration. Older versions are rejected from now on.
-    fn apply_configuration(&mut self, configuration: &ClientConfiguration, edition: Hash) -> Result<(), Failure> {
+    async fn apply_configuration(&mut self, configuration: &ClientConfiguration, edition: Hash) -> Result<(), Failure> {
         let has_new_versions = self.profile.raise_floors(&configuration.record_versions())?;
         let has_new_secrets =
             self.profile.welcome.replace(self.welcome.clone()).is_none_or(|before| before != self.welcome);
@@ -360,6 +378,7 @@ impl Client {
         if configuration.policy_failure.is_none() {
             self.seen_edition = edition;
             self.policy = Some(configuration.policy.clone());
+            self.record_followed_policy(&configuration.policy).await;
         }
         Ok(())
     }

@@ -32,7 +32,7 @@ use crate::{
     secrets::SharedSecrets,
     state::{
         CopyBackupStates, RejectedRecipients, SignedFacts, address::AddressSightings, health::HealthState,
-        rescues::RescueSchedules,
+        rescues::RescueSchedules, rollback::RollbackState,
     },
 };
 
@@ -93,6 +93,8 @@ pub struct Context {
     pub health: HealthState,
     /// Pending entries for the audit trail.
     pub audit_queue: AuditQueue,
+    /// The check of an only orchestrator for a rollback.
+    pub rollback: RollbackState,
     /// Whether this node was adopted for a rebuild.
     pub is_for_rebuild: bool,
     /// Held while index segments are written and published, so that the publisher and a prune run take turns.

@@ -34,6 +34,7 @@ mod referral;
 mod report;
 mod requests;
 mod retention;
+mod rollback;
 mod rounds;
 mod scrubber;
 mod secrets;

@@ -92,6 +92,8 @@ kinds! {
     Forgotten = "forgotten",
     /// A policy cannot be applied, or is not fully understood.
     Policy = "policy",
+    /// A machine backs up less since the cluster went back to older policies.
+    PolicyLost = "policy_lost",
     /// A machine's scheduled runs are paused.
     Paused = "paused",
     /// The alerts about a machine are silenced.
@@ -140,6 +142,8 @@ kinds! {
     NoLeader = "no_leader",
     /// The ledger is being restored from its backup.
     Rebuilding = "rebuilding",
+    /// The only orchestrator was put back to an earlier state.
+    RolledBack = "rolled_back",
     /// An orchestrator does not answer, or does not take part.
     OrchestratorDown = "orchestrator_down",
     /// An orchestrator's disk is nearly full.

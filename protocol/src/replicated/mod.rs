@@ -26,6 +26,7 @@ mod prune;
 mod recovery;
 mod report;
 mod retention;
+mod rollback;
 mod runs;
 mod share;
 mod snapshot;
@@ -58,6 +59,7 @@ pub use self::{
         ChangeAmount, Comparison, Coverage, Disposition, DispositionAction, DispositionStatement, Excluded, Expiry,
         Extent, FileCounts, Findings, Forgotten, ForgottenBy, Loss, Measure, TreeSize,
     },
+    rollback::PolicyLoss,
     runs::{RunKey, RunRecord},
     share::{Offer, Share},
     snapshot::SnapshotRecord,

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     BackupRequest, Client, ClientConfiguration, LockContention,
-    runs::{FinishedRun, RunLog, history, save_policy_of_backup, torn_files},
+    runs::{FinishedRun, RunLog, history, lost_policy, save_policy_of_backup, torn_files},
 };
 
 const FILE_ERRORS_MESSAGE: &str =
@@ -103,6 +103,9 @@ impl Client {
             }
         };
         let env = self.env.clone();
+        if let Some(loss) = lost_policy::describe(&env) {
+            progress.warn(loss);
+        }
         let has_no_overrides =
             request.sources.is_empty() && request.overrides.is_empty() && request.rules == repo::BackupRules::default();
         // A plain run is one that counts for the job's schedule, unless it is interrupted.

@@ -9,6 +9,7 @@ pub(crate) mod history;
 mod jobs;
 mod last_complete;
 mod log;
+pub(crate) mod lost_policy;
 mod pause;
 mod report;
 #[cfg(test)]

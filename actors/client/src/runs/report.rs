@@ -5,7 +5,7 @@ use control::run_history;
 use env::Env;
 use protocol::{failure::Failure, replicated::ClientReport, wire};
 
-use super::{JobLog, RunLog, check_log, cloud_only, history, load_upgrades, torn_files, user_pause};
+use super::{JobLog, RunLog, check_log, cloud_only, history, load_upgrades, lost_policy, torn_files, user_pause};
 use crate::{Client, policy::SignedPolicy, state};
 
 /// Builds the status report for the orchestrators from the run log and the current policy.
@@ -26,7 +26,10 @@ pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> Clien
         more: Default::default(),
     };
     let checks = check_log::load(env);
+    let last_policy = lost_policy::load(env);
     let report = report
+        .with_ahead_of_server(last_policy.is_ahead_of_server)
+        .with_policy_loss(last_policy.loss())
         .with_running_orders(&log.unanswered_orders)
         .with_jobs(&JobLog::load(env).reports(env))
         .with_restore_orders()

@@ -18,6 +18,7 @@ use control::{
     checks::CheckLog,
     health::verdict::ClusterAssessment,
     local_users::{LegacyConcern, LocalUserPolicy},
+    policy::lost::FollowedPolicy,
     upgrade::UpgradeState,
 };
 use env::{Disk, Env, client_files, disk::DiskLockGuard};
@@ -247,6 +248,14 @@ declare! {
         HeldByWriter(BACKUP_LOCK),
         Discard,
         "users' homes are judged by the current policy alone until the next backup",
+    );
+
+    /// The last policy that was fetched, and the settings that were lost when the cluster went back in time.
+    pub(crate) static FOLLOWED_POLICY: StateFile<FollowedPolicy> = StateFile::new(
+        "followed-policy",
+        PerChange(RUNS_LOCK),
+        Discard,
+        "sources and jobs that a rebuild has undone are no longer reported",
     );
 
     /// The name of the machine on which the self-test has passed, because a data directory can be copied to another.

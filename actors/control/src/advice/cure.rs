@@ -167,6 +167,8 @@ pub enum Cure<'a> {
     Reconnect,
     /// Rebuilds the cluster from the ledger backup.
     Rebuild,
+    /// Does so on a server that `setup` has made, and that was rolled back.
+    RebuildInPlace,
     /// Sets the cluster's time back.
     SetTime,
 }
@@ -280,6 +282,7 @@ impl Cure<'_> {
             Self::Vouch => "nuthatch node vouch --config FILE".into(),
             Self::Reconnect => "nuthatch cluster reconnect HOST:PORT".into(),
             Self::Rebuild => "nuthatch cluster rebuild".into(),
+            Self::RebuildInPlace => "nuthatch setup --rebuild".into(),
             Self::SetTime => "nuthatch cluster set-time".into(),
         }
     }

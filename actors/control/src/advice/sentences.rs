@@ -130,6 +130,9 @@ pub fn classify_lockout(refusal: &str) -> Option<KeyLockout> {
     refusal.contains("`nuthatch recover --new-kit`").then_some(KeyLockout::Replaced)
 }
 
+/// The end of a link's error about a node whose files are copies, or whose virtual machine was reverted.
+pub const RESTORED_NODE: &str = "its data directory was rolled back to an image, or moved";
+
 /// Whether a link has refused an orchestrator because its root key or its keyset is older than a known one.
 pub fn is_outdated_cluster(failure: &Failure) -> bool {
     failure.message.contains("or the cluster was rebuilt from an older backup. Only if")

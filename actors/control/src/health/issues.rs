@@ -21,6 +21,14 @@ pub fn of_cluster(kind: IssueKind, severity: Severity, text: &str) -> HealthIssu
     HealthIssue { severity, ..new_issue(kind, text, advice) }
 }
 
+/// The only orchestrator has found that it was rolled back. `evidence` names what it does not know.
+pub fn rolled_back(evidence: &str) -> HealthIssue {
+    let problem = ProblemText::new("The server was rolled back to an earlier state.")
+        .cause("Its storage has newer data, so backups and restores wait.")
+        .explain(format!("The server does not know {evidence}."));
+    crate::problem::cluster::with_rollback_cure(problem)
+}
+
 /// An orchestrator cannot rule out a rollback of its disk while these peers are silent.
 pub fn unconfirmed_disk(silent: &[String]) -> HealthIssue {
     let silent = silent.join(" and ");

@@ -54,6 +54,12 @@ impl MachineFacts<'_> {
         if let Some(until) = report.paused.filter(|until| *until > self.now) {
             issues.push(machines::paused(&self.command_argument(), until));
         }
+        if report.is_ahead_of_server() {
+            issues.push(machines::ahead_of_server());
+        }
+        if let Some(loss) = report.policy_loss() {
+            issues.push(machines::policy_lost(&self.command_argument(), loss));
+        }
         if report.unfinished_recovery().is_some() {
             issues.push(machines::unfinished_recovery());
         }

@@ -97,6 +97,8 @@ pub fn describe_kind(kind: IssueKind) -> IssueDescription {
         IssueKind::Policy => row(Warning, "The policy of {} cannot be fully applied")
             .stopping_backups()
             .for_user("The backup settings of this computer cannot be fully applied. Tell your admin."),
+        IssueKind::PolicyLost => row(Warning, "The machine {} backs up less since its policy went back")
+            .for_user("The server has lost backup settings, so some files are no longer backed up. Tell your admin."),
         IssueKind::Paused => row(Info, "The backups of {} are paused").for_user("Backups are paused."),
         IssueKind::Silenced => row(Info, "The alerts about {} are silenced"),
         IssueKind::Missed => row(Info, "Scheduled backups of {} were missed"),
@@ -133,6 +135,11 @@ pub fn describe_kind(kind: IssueKind) -> IssueDescription {
         IssueKind::Rebuilding => {
             row(Critical, "The rebuild of the cluster has not finished").transient().blocking_commits()
         }
+        IssueKind::RolledBack => row(Critical, "The server was rolled back to an earlier state")
+            .stopping_backups()
+            .alerted_at_once()
+            .hiding_lateness()
+            .for_user("Backups have stopped, because the server was put back to an earlier state. Tell your admin."),
         IssueKind::OrchestratorDown => row(Warning, "The orchestrator {} is down or cut off").hiding_lateness(),
         IssueKind::OrchestratorDisk => row(Warning, "The disk of the orchestrator {} is nearly full"),
         IssueKind::Network => row(Warning, "An orchestrator has a network problem").transient(),

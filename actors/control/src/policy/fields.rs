@@ -299,6 +299,9 @@ fields! {
     Machine upgrade_from: Option<String> = one(parse::address, ["none"]) from address;
     /// The time in which an upgraded client must report to the cluster. Otherwise the upgrade is rolled back.
     Machine upgrade_timeout: Duration = one(parse::positive_span, ["5m"]) from duration;
+    /// Accepts the settings that a machine has lost in a rebuild, up to this revision of the policies. The issue
+    /// policy_lost gives the number.
+    Machine confirmed_revision: Option<u64> = one(parse::revision, ["none"]) since "0.8.0";
     /// Changes the tags that a client got from its token. It can be set only for a single client.
     Client tags: Vec<String> = list(parse::name, []);
 }

@@ -10,6 +10,7 @@ mod exclusions;
 mod fields;
 mod history;
 mod jobs;
+pub mod lost;
 pub mod preview;
 mod resolved;
 mod review;

@@ -245,6 +245,13 @@ pub fn version(text: &str) -> Result<Option<Version>, String> {
 }
 
 /// The count of a retention rule.
+pub fn revision(text: &str) -> Result<Option<u64>, String> {
+    if text == "none" {
+        return Ok(None);
+    }
+    text.parse().map(Some).map_err(|_| "write the number of a revision, or none".into())
+}
+
 pub fn keep_count(text: &str) -> Result<u32, String> {
     match text.to_ascii_lowercase().as_str() {
         "unlimited" => Ok(u32::MAX),

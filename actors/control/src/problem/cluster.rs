@@ -55,6 +55,17 @@ pub fn unfit(name: &str, why: &str) -> HealthIssue {
         .into_issue(IssueKind::OrchestratorDown)
 }
 
+/// Completes the issue of a server that was rolled back, whoever has noticed that.
+pub(crate) fn with_rollback_cure(problem: ProblemText) -> HealthIssue {
+    problem
+        .step(format!("Run {} on the server.", Cure::RebuildInPlace))
+        .otherwise(format!(
+            "If `setup` did not make the server, start it with an empty data directory, and run {}.",
+            Cure::Rebuild
+        ))
+        .into_issue(IssueKind::RolledBack)
+}
+
 pub fn waiting(name: &str) -> HealthIssue {
     let replace = Cure::ReplaceOrchestrator(name);
     ProblemText::new(format!("{name} runs, but is still starting or has an empty disk."))

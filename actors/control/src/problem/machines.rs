@@ -2,7 +2,7 @@
 
 use protocol::{
     limits,
-    replicated::{Cause, HealthIssue, IssueKind, Ownership, Severity},
+    replicated::{Cause, HealthIssue, IssueKind, Ownership, PolicyLoss, Severity},
     time::UnixMillis,
 };
 
@@ -234,6 +234,23 @@ pub fn unusable_policy(error: &str) -> HealthIssue {
         .error(error)
         .step(format!("Find a working revision with {}, and roll back to it.", Cure::PolicyHistory))
         .into_issue_as(IssueKind::Policy, Severity::Critical)
+}
+
+pub fn ahead_of_server() -> HealthIssue {
+    let problem = ProblemText::new("The machine reports that the server was rolled back to an earlier state.")
+        .cause("It has seen newer settings, and makes no backup with older ones.")
+        .explain("If nobody has put the server back to an image, the server or this machine may be compromised.");
+    super::cluster::with_rollback_cure(problem)
+}
+
+pub fn policy_lost(client: &str, loss: PolicyLoss) -> HealthIssue {
+    let confirmation = format!("confirmed_revision={}", loss.revision);
+    ProblemText::new("The machine backs up less since the server went back to older policies.")
+        .cause(format!("It has lost {} of its sources, jobs and other settings.", loss.settings))
+        .step(format!("{} prints the commands that bring them back.", Cure::Diagnose(client)))
+        .otherwise("So does each backup on the machine.")
+        .otherwise(format!("To do without them, run {}.", Cure::SetForClient(client, &confirmation)))
+        .into_issue(IssueKind::PolicyLost)
 }
 
 pub fn ignored_settings() -> HealthIssue {

@@ -2,7 +2,10 @@
 //!
 //! Invariant: a connection is used only after a verified keyset has listed the node at its other end.
 
-use control::network::{addresses, failover::FailoverStep};
+use control::{
+    advice::sentences::{self, OrchestratorRemedy},
+    network::{addresses, failover::FailoverStep},
+};
 use probe::Point;
 use protocol::{
     failure::Failure,
@@ -138,13 +141,12 @@ impl ClusterLink {
 
 async fn explain_missing_keyset(peer: &PeerConnection, address: &str) -> Failure {
     let inspection = peer.call(Inspect {}, DIAL_TIMEOUT).await;
-    let is_unfit = inspection.is_ok_and(|inspection| inspection.readiness == Readiness::Unfit);
-    Failure::retry(if is_unfit {
-        format!(
-            "the node at {address} is running, but cannot join the cluster with its current data directory: see \
-                 its log"
-        )
-    } else {
-        format!("the node at {address} does not belong to a cluster yet")
-    })
+    let unfit = inspection.ok().filter(|inspection| inspection.readiness == Readiness::Unfit);
+    // Nothing has authenticated the node, so its own words are not passed on.
+    let state = match unfit.map(|unfit| sentences::remedy_of_unfit(&unfit.why)) {
+        Some(Some(OrchestratorRemedy::Vouch)) => &format!("is running, but {}", sentences::RESTORED_NODE),
+        Some(_) => "is running, but cannot join the cluster with its current data directory: see its log",
+        None => "does not belong to a cluster yet",
+    };
+    Failure::retry(format!("the node at {address} {state}"))
 }

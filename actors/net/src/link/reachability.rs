@@ -1,6 +1,6 @@
 //! Messages that tell a waiting user which orchestrators are reachable.
 
-use control::advice::sentences;
+use control::advice::{Cure, sentences};
 use control::network::addresses;
 use env::Net;
 use protocol::failure::Failure;
@@ -73,6 +73,15 @@ impl Reachability {
             && let Some(outdated) = self.outdated_refusal()
         {
             return outdated.clone();
+        }
+        if let [(_, Err(refusal))] = &self.probes[..]
+            && refusal.message.ends_with(sentences::RESTORED_NODE)
+        {
+            return Failure::retry(format!(
+                "{refusal}. After a rollback, run {} on the server. If it was only moved, stop it and run {} there",
+                Cure::RebuildInPlace,
+                Cure::Vouch
+            ));
         }
         let each = self.probes.iter().map(|(address, reached)| match reached {
             Ok(()) => format!("{address} is reachable"),

@@ -31,9 +31,6 @@ use crate::{
 
 /// Bytes of pieces in one command: far enough below `limits::ENTRY_BYTES_MAX`.
 const IMPORT_BYTES: usize = 128 << 10;
-/// The keyset numbers that the lost cluster may have used after its backup. Machines refuse a lower number than they
-/// have seen, and a number that is used twice would give two domain secrets the same generation.
-const KEYSETS_SKIPPED: u64 = 100;
 /// The most incarnations that one rebuild starts.
 const NEW_INCARNATIONS_MAX: usize = 3;
 /// The time that the new log may take to reach the lost one's cluster version.
@@ -130,7 +127,7 @@ impl RecoveredCluster {
                 ));
             }
             None => {
-                let version = Version::first(local_trust.keyset_floor.max(*number) + KEYSETS_SKIPPED + 1);
+                let version = Version::first(local_trust.keyset_floor.max(*number) + limits::KEYSETS_SKIPPED + 1);
                 Record::sign(root, local_trust.cluster(), version, Payload::Keyset(keyset))
             }
         };

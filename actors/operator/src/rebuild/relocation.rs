@@ -18,6 +18,11 @@ impl RecoveredCluster {
         self.records.storage(&self.repository).ok_or_else(|| Failure::corrupt("the ledger backup has no storage"))
     }
 
+    /// The revision of the policies in the ledger backup, or 0 if it has none.
+    pub fn policy_revision(&self) -> u64 {
+        self.records.policy_index().ok().flatten().map_or(0, |index| index.number)
+    }
+
     /// The people and services that have a role.
     pub fn people(&self) -> impl Iterator<Item = &Person> {
         self.records.winners().filter_map(|record| match record.payload() {

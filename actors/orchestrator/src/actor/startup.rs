@@ -31,9 +31,10 @@ use crate::{
     message::OrchestratorMessage,
     records::{LoadedRecords, RecordStore},
     requests::RequestHandlers,
+    rollback,
     scrubber::ObjectScrubber,
     secrets::SharedSecrets,
-    state::{address::AddressSightings, rescues::RescueSchedules},
+    state::{address::AddressSightings, rescues::RescueSchedules, rollback::RollbackState},
     tasks::{self, background, ledger_backup, upkeep},
 };
 
@@ -109,6 +110,8 @@ impl OrchestratorState {
         let start = gossip::GossipIdentity { cluster, me, generation: next_generation(env)? };
         let gossip = GossipHandle::start(env, start, peers.clone(), records.clone(), &supervisor).await?;
         let (backup_status_sender, backup_status) = ledger_backup::status_channel();
+        let evidence = rollback::load_evidence(env)?;
+        let rollback = RollbackState::new(&set.read(), log.last_index_at_start(), evidence);
         let context = Context {
             env: env.clone(),
             me,
@@ -138,6 +141,7 @@ impl OrchestratorState {
             unreached_report_targets: SingleWriter::new(Vec::new()),
             rejected_recipients: Default::default(),
             audit_queue: self.audit_queue.clone(),
+            rollback,
             // A new cluster starts with keyset 1, so a later founding keyset means a rebuild.
             is_for_rebuild: keyset.version().keyset > 1 && founding.is_some(),
             publish_lock: Arc::default(),
@@ -147,24 +151,28 @@ impl OrchestratorState {
         // Only attestation and retention get it, because every other reader must notice a loss at once.
         let read_cache = crate::reads::ReadCache::new(env);
         let start = |name, work| background::start(name, &supervisor, work);
+        // These tasks would change the storages, or raise false alarms, by a ledger that was rolled back.
+        let start_guarded = |name, work| start(name, Box::pin(rollback::until_found(context.clone(), work)));
+        start("the rollback check", Box::pin(rollback::run(context.clone()))).await?;
         start("the record watcher", Box::pin(upkeep::follow_records(context.clone(), self.gate.clone()))).await?;
         start("the delivery of changes", Box::pin(upkeep::deliver_committed(context.clone()))).await?;
         start("the audit trail", Box::pin(upkeep::commit_audit_entries(context.clone()))).await?;
         start("the maintenance job", Box::pin(upkeep::run(context.clone(), self.gate.clone()))).await?;
-        start("the index publisher", Box::pin(tasks::index_publisher::run(context.clone()))).await?;
-        start("the ledger backup job", Box::pin(ledger_backup::run(context.clone(), backup_status_sender))).await?;
-        start("the attestation job", Box::pin(tasks::attest::run(context.clone(), read_cache.clone()))).await?;
-        start("the rescue job", Box::pin(tasks::rescue::run(context.clone()))).await?;
+        start_guarded("the index publisher", Box::pin(tasks::index_publisher::run(context.clone()))).await?;
+        start_guarded("the ledger backup job", Box::pin(ledger_backup::run(context.clone(), backup_status_sender)))
+            .await?;
+        start_guarded("the attestation job", Box::pin(tasks::attest::run(context.clone(), read_cache.clone()))).await?;
+        start_guarded("the rescue job", Box::pin(tasks::rescue::run(context.clone()))).await?;
         start("the leadership job", Box::pin(tasks::leadership::run(context.clone()))).await?;
         start("the disk's epoch", Box::pin(disk_epoch::run(env.clone(), log.clone()))).await?;
         start("the address job", Box::pin(tasks::address::run(context.clone()))).await?;
         start("the health checks", Box::pin(tasks::health::run(context.clone()))).await?;
         start("the alert job", Box::pin(tasks::alerts::run(context.clone(), self.reminder_state.clone()))).await?;
         start("the weekly report", Box::pin(tasks::weekly_report::run(context.clone()))).await?;
-        start("retention", Box::pin(tasks::retention::run(context.clone(), read_cache))).await?;
-        start("pruning", Box::pin(tasks::prune::run(context.clone()))).await?;
-        start("copying", Box::pin(tasks::copies::run(context.clone()))).await?;
-        start("the audit of pruning", Box::pin(tasks::integrity_check::run(context.clone()))).await?;
+        start_guarded("retention", Box::pin(tasks::retention::run(context.clone(), read_cache))).await?;
+        start_guarded("pruning", Box::pin(tasks::prune::run(context.clone()))).await?;
+        start_guarded("copying", Box::pin(tasks::copies::run(context.clone()))).await?;
+        start_guarded("the audit of pruning", Box::pin(tasks::integrity_check::run(context.clone()))).await?;
         start("the event log", Box::pin(tasks::events::run(context.clone()))).await?;
         start("the lifecycle check", Box::pin(tasks::lifecycle::run(context.clone()))).await?;
         start("the renewal of locks", Box::pin(tasks::locks::run(context.clone()))).await?;

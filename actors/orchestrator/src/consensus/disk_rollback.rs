@@ -84,7 +84,7 @@ pub fn check(env: &Env) -> Result<DiskVerdict, Failure> {
 
 const REMEDY: &str = "start the node with an empty data directory, and replace the old node with it (on the \
                       operator's machine: `nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME`; if most \
-                      orchestrators are affected, `nuthatch cluster rebuild`)";
+                      orchestrators are affected, `nuthatch cluster rebuild`; on a single server, `nuthatch setup --rebuild`)";
 
 /// Saves the current mark, after all peers have confirmed that this disk lost nothing.
 pub fn mark_as_current(env: &Env) -> Result<(), Failure> {

@@ -207,6 +207,11 @@ impl RaftLog {
         self.is_lost
     }
 
+    /// The index of the last entry that was on this disk at startup.
+    pub fn last_index_at_start(&self) -> u64 {
+        self.network.promises.own_promise().index
+    }
+
     /// The first forged Raft snapshot that this node received.
     pub fn forgery(&self) -> Option<LedgerForgery> {
         self.forgeries.first()

@@ -61,6 +61,11 @@ impl PromiseTracker {
         }))
     }
 
+    /// This node's latest promise on disk at startup.
+    pub fn own_promise(&self) -> Promise {
+        self.0.own_promise
+    }
+
     /// Sets whether a rollback is suspected.
     pub fn set_rollback_suspected(&self, is_suspected: bool) {
         self.0.rollback_suspected.send_replace(is_suspected);

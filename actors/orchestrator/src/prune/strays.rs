@@ -22,6 +22,7 @@ use crate::{
 
 /// Finds the stray commits. A run may give up all but the unknown ones.
 pub async fn find(context: &Context, store: &DomainStore) -> Result<StrayCommits, Failure> {
+    crate::rollback::rule_out(context, &store.repository).await?;
     let listed = with_retries(&store.env, || list_unmatched(context, store)).await?;
     context.log.catch_up().await?;
     let mut strays = context.log.ledger().read().stray_commits(&store.repository, &store.domain, &listed);

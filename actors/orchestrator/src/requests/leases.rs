@@ -15,6 +15,7 @@ use crate::{
     consensus::unexpected_result,
     context::Context,
     requests::{AuthorizedCaller, check_or_catch_up, check_policy_storage, not_caught_up},
+    rollback,
 };
 
 /// Grants a lease, unless the client's storage, version or quota forbids a backup.
@@ -27,6 +28,7 @@ pub async fn grant(
     check_policy_storage(context, &client, &call.repository)?;
     check_or_catch_up(context, || check_version(context, &client, &call.repository)).await?;
     check_or_catch_up(context, || check_quota(context, &client)).await?;
+    rollback::rule_out(context, &call.repository).await?;
 
     let wire::Grant { repository, series, attempt, after } = call;
     match caller.propose(context, Command::GrantLease { client, repository, series, attempt, after }).await? {
@@ -79,7 +81,13 @@ pub async fn record_presence(
 ) -> Result<Clones, Failure> {
     let client = caller.client()?;
     match caller.propose(context, Command::RecordPresence { client, presence: call.presence }).await? {
-        Applied::PresenceRecorded(clones) => Ok(clones),
+        Applied::PresenceRecorded(clones) => {
+            // The ledger does not know the machine's marker, so one of the two may have been rolled back.
+            if !clones.others.is_empty() && !clones.are_concurrent {
+                rollback::check_client(context, &client).await;
+            }
+            rollback::refuse_if_found(context).map(|()| clones)
+        }
         other => Err(unexpected_result(&other)),
     }
 }

@@ -19,6 +19,7 @@ mod readers;
 mod recovery_tokens;
 mod replica;
 mod retention;
+mod rolled_back;
 mod snapshots;
 mod tickets;
 
@@ -81,6 +82,7 @@ impl RequestHandlers {
         if let CallerRole::Orchestrator(node) = standing {
             context.peers.refuse_duplicate_process(node, incoming.process()).await?;
         }
+        rolled_back::refuse(context, &incoming.request).await?;
         self.check_budget(&standing, &incoming.request)?;
         let caller = AuthorizedCaller { standing, incoming: &incoming };
         match incoming.request.clone() {

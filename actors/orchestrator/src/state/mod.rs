@@ -5,6 +5,7 @@
 pub mod address;
 pub mod health;
 pub mod rescues;
+pub mod rollback;
 
 use std::collections::BTreeMap;
 

@@ -57,6 +57,8 @@ fn test_of_issue(kind: &IssueKind) -> Test {
         IssueKind::Lock => Followed(crate::storage::object_lock::renewed_locks_outlast_an_attack_by_the_buckets_owner),
         IssueKind::CopyFailing => Followed(locations::advice_cures_an_emptied_and_a_stopped_copy),
         IssueKind::NoCopy | IssueKind::CopyLate => Followed(locations::advice_cures_a_missing_and_a_late_copy),
+        IssueKind::RolledBack => Followed(crate::emergencies::rollback::transcript_cures_a_rolled_back_server),
+        IssueKind::PolicyLost => Followed(crate::emergencies::rollback::machines_report_what_only_they_know),
         IssueKind::Limit => Followed(limits::advice_cures_too_many_policies),
         IssueKind::NoQuorum | IssueKind::OrchestratorDown => {
             Followed(orchestrators::advice_cures_a_lost_quorum_and_a_lost_orchestrator)
@@ -175,6 +177,7 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
         Cure::Vouch => Followed(orchestrators::advice_cures_an_orchestrator_whose_disk_no_peer_can_confirm),
         Cure::Reconnect => Typed(crate::operations::address_changes::all_move_at_once_and_one_new_address_is_enough),
         Cure::Rebuild => Typed(crate::emergencies::rebuild::cluster_is_rebuilt_after_losing_all_orchestrators),
+        Cure::RebuildInPlace => Followed(crate::emergencies::rollback::transcript_cures_a_rolled_back_server),
         Cure::SetTime => Typed(crate::operations::clocks::a_clock_that_was_wrong_for_a_moment_is_undone),
     }
 }

@@ -10,6 +10,7 @@ pub mod recovery_job;
 pub mod recovery_key;
 pub mod recovery_kits;
 pub mod recovery_tokens;
+pub mod rollback;
 pub mod stale_rebuild;
 pub mod without_orchestrators;
 pub mod without_quorum;

@@ -12,7 +12,7 @@ mod policy_reference;
 mod recipes;
 mod reference;
 mod terminal;
-mod transcripts;
+pub mod transcripts;
 mod vault;
 
 use std::path::{Path, PathBuf};

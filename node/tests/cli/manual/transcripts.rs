@@ -53,12 +53,12 @@ const ASK: [&str; 7] = [
 
 /// One step of a transcript.
 #[derive(Debug)]
-pub(super) enum Step {
+pub enum Step {
     Type { machine: String, command: String, shown: Vec<String> },
     Lose(String),
 }
 
-pub(super) fn steps(page: &str) -> Vec<Step> {
+pub fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut typed = false;
     let mut lines = page.lines();
@@ -225,7 +225,7 @@ impl Walk {
 
 /// A line without what is different each time: addresses, ids, times, counts, paths,
 /// and how wide the columns are.
-pub(super) fn form(line: &str) -> String {
+pub fn form(line: &str) -> String {
     let word = |word: &str| {
         let end = word.trim_end_matches(['.', ',', ':']);
         let bare = end.trim_matches(['"', '(', ')', '[', ']']);
@@ -271,7 +271,9 @@ fn every_page_with_a_transcript_is_run() {
 #[ignore = "needs many seconds of processor time"]
 fn transcripts_work_as_printed() {
     let mut walk = Walk::new();
-    let steps: Vec<Step> = PAGES.iter().flat_map(|page| steps(&read(&root().join(page)))).collect();
+    // The rollback needs a server that `setup` has made, so it has a test of its own.
+    let before_rollback = |page: String| steps(page.split(crate::emergencies::rollback::HEADING).next().unwrap());
+    let steps: Vec<Step> = PAGES.iter().flat_map(|page| before_rollback(read(&root().join(page)))).collect();
     assert!(steps.len() > 20, "{steps:?}");
     for step in &steps {
         walk.take(step);

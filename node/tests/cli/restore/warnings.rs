@@ -12,6 +12,7 @@ use testkit::Process;
 use crate::{
     backup::deduplication::published,
     emergencies::recovery_kits::{by_kit, keep},
+    emergencies::rollback::{without_later_witnesses, witnesses},
     safety::retention::admin,
     support::{
         agent::eventually,
@@ -169,6 +170,8 @@ fn latest_of_a_kit_is_the_backup_after_a_rollback_of_the_orchestrator() {
     fleet.orchestrator.kill();
     let files = fs::read_dir(fleet.path("orchestrator")).unwrap().map(|entry| entry.unwrap().path());
     let image: Vec<_> = files.filter(|path| path.is_file()).map(|path| (fs::read(&path).unwrap(), path)).collect();
+    let repository = fleet.path("storage/objects/buckets/bucket/fleet");
+    let known = witnesses(&repository);
 
     fleet.orchestrator = Node::start(&config, &["listening on "]);
     for number in 0..4 {
@@ -180,9 +183,11 @@ fn latest_of_a_kit_is_the_backup_after_a_rollback_of_the_orchestrator() {
     for (bytes, path) in image.iter() {
         fs::write(path, bytes).unwrap();
     }
-    fleet.orchestrator = Node::start(&config, &["listening on "]);
-    put(&fleet.path("source/file"), "after the rollback");
-    made.push(back_up(&fleet));
+    without_later_witnesses(&repository, &known, || {
+        fleet.orchestrator = Node::start(&config, &["listening on "]);
+        put(&fleet.path("source/file"), "after the rollback");
+        made.push(back_up(&fleet));
+    });
 
     let listed = by_kit(&fleet, &["snapshot", "list"]).well();
     let ids: Vec<_> = listed["snapshots"].as_array().unwrap().iter().map(|it| it["id"].as_str().unwrap()).collect();

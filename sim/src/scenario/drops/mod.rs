@@ -33,7 +33,7 @@ pub const SCENARIO: Scenario = Scenario {
 const VOTER: &str = "a voter misses the purge and the drop";
 const PINNED: &str = "a leader drops a pinned snapshot";
 const OLD_COPY: &str = "the cluster is rebuilt from a two-month-old copy";
-const OLD_DISK: (&str, Episode) = ("the orchestrator starts from an old disk", sites::orchestrator_has_old_disk);
+const OLD_DISK: (&str, Episode) = ("the orchestrators start from old disks", sites::orchestrators_have_old_disks);
 const RANDOM: (&str, Episode) = ("a series changes at random", holds::series_changes_at_random);
 
 /// The cheap episodes occur several times, because three orchestrators cost much more than one.
@@ -56,7 +56,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let (mut director, member) = if name == OLD_COPY {
         copies::found(world, &SCENARIO, 1)?
     } else {
-        let size = if [VOTER, PINNED].contains(&name) { ORCHESTRATORS } else { 1 };
+        let size = if [VOTER, PINNED, OLD_DISK.0].contains(&name) { ORCHESTRATORS } else { 1 };
         let mut director = Director::found_on(world, &SCENARIO, size, None)?;
         let member = director.join()?;
         (director, member)

@@ -1,4 +1,4 @@
-//! Episodes in which the cluster continues from an old state: an orchestrator's old disk, or a copy that was away.
+//! Episodes in which the cluster continues from an old state: the orchestrators' old disks, or a copy that was away.
 
 use anyhow::{Context, ensure};
 use protocol::replicated::PruneOptions;
@@ -15,14 +15,20 @@ use crate::{
     scenario::{
         copies::{MAIN, ROUND, USB},
         pruning::directed::{director::Director, members::Member},
-        stage::admin::{THOROUGH, is_idle},
+        stage::{
+            ORCHESTRATORS,
+            admin::{THOROUGH, is_idle},
+        },
+        swarm::nodes,
     },
 };
 
 const ORCHESTRATOR: Node = Node(0);
 
 /// The old ledger has a floor and records that are due. A backup that it does not know must still stop its prunes.
-pub fn orchestrator_has_old_disk(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+///
+/// Several orchestrators go back together, because a single one would notice it and refuse all work.
+pub fn orchestrators_have_old_disks(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
     series::keep_only_last(director)?;
     series::back_up(director, member, 4)?;
     series::purge_now(director, member)?;
@@ -31,11 +37,16 @@ pub fn orchestrator_has_old_disk(director: &mut Director<'_>, member: Member) ->
     ensure!(series::purge_now(director, member)? > 0, "I14: a prune has dropped none of the records that are due");
 
     director.switch_off()?;
-    let image = director.stage.world.disk(ORCHESTRATOR).context("a machine has a disk")?.image();
+    let mut images = Vec::new();
+    for node in nodes(0..ORCHESTRATORS) {
+        images.push((node, director.stage.world.disk(node).context("a machine has a disk")?.image()));
+    }
     director.switch_on();
     let lost = series::back_up(director, member, 1)?;
     director.switch_off()?;
-    director.stage.world.disk(ORCHESTRATOR).context("a machine has a disk")?.roll_back(&image);
+    for (node, image) in &images {
+        director.stage.world.disk(*node).context("a machine has a disk")?.roll_back(image);
+    }
     director.skip_days(AGE_DAYS + 1)?;
     // The leases of these backups may be lower than the lost one's, the same or higher.
     let later = director.stream.below(3) as usize;

@@ -193,6 +193,9 @@ impl AgentScheduler {
         if let Ok(space) = self.env.disk.space() {
             text += &format!("{} MB are free for {}.\n", space.free / 1_000_000, self.env.disk.location());
         }
+        if let Some(loss) = runs::lost_policy::describe(&self.env) {
+            text += &format!("{loss}\n");
+        }
         text += &self.describe_last_runs(log);
         if let Some((failed, details)) = runs::load_upgrades(&*self.env.disk).failure() {
             text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::describe_cause(failed.cause).0);

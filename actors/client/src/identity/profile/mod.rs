@@ -217,10 +217,9 @@ impl ClientProfile {
         match versions.iter().find(|(subject, version)| *version < floor(subject)) {
             None => Ok(()),
             Some((subject, version)) => Err(Failure::denied(format!(
-                "the orchestrator sent version {version} of {subject:?}, but version {} is already known: it is \
-                 lagging or compromised. If an admin confirms that the cluster was rebuilt twice from the same backup, \
-                 make sure that you have this machine's recovery kit, stop its agent, move its data directory aside, \
-                 and run `nuthatch recover --orchestrator HOST:PORT`",
+                "the orchestrator sent version {version} of {subject:?}, but version {} is already known: it was \
+                 rolled back, or is lagging or compromised. An admin finds the next step with `nuthatch status`, or on \
+                 the page \"Rebuild reference\" of the manual",
                 floor(subject)
             ))),
         }

@@ -12,7 +12,7 @@ use protocol::{
     failure::Failure,
     ids::{AttemptId, ClientId, DomainId, LeaseId, RepositoryId, SeriesId, SnapshotId},
     limits,
-    names::ObjectName,
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{
         ClientUsage, Comparison, Disposition, Extent, Floor, Lease, ParentSnapshot, SeriesSummary, SnapshotRecord,
         View, cluster_version,
@@ -332,6 +332,16 @@ impl Ledger {
         let chain = self.clients.get(&lease.client)?.chains.get(&lease.repository)?;
         let dedup = self.dedup_states.get(&(lease.repository, lease.domain))?;
         Some(lease_with_view(lease, chain, dedup).view)
+    }
+
+    /// Whether this is a commit under a later lease than any that this ledger has granted to its client, which proves
+    /// that the ledger was rolled back. A client cannot fake one, because it gets tickets only under its open lease.
+    pub fn is_commit_of_ungranted_lease(&self, repository: &RepositoryId, key: &ObjectKey) -> bool {
+        let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
+        let last_granted = self.chain(&client, repository).and_then(SnapshotChain::last_granted_lease);
+        let lease = key.name.lease;
+        // A rebuild keeps no record of the leases before it.
+        lease.incarnation == self.incarnation && self.clients.contains_key(&client) && Some(lease) > last_granted
     }
 
     /// The newest snapshots of a client in a repository, the last first.

@@ -60,6 +60,27 @@ fn an_adopted_lease_hides_no_commit_and_explains_none_of_another_client() {
     assert_eq!((strays.interrupted, strays.unknown), (vec![own], vec![other]));
 }
 
+#[test]
+fn only_a_commit_under_a_lease_that_was_never_granted_proves_a_rollback() {
+    let (mut ledger, stray) = with_stray();
+    let image = ledger.clone();
+    let key = |number, commit: &CommitFacts| ObjectPrefix::Snapshot(client(number)).object(commit.object);
+    let later = [0, 1].map(|number| key(number, &commit_of(&grant(&mut ledger, number, 1), COMPLETE)));
+    for commit in &later {
+        assert!(image.is_commit_of_ungranted_lease(&repository(1), commit));
+        assert!(!ledger.is_commit_of_ungranted_lease(&repository(1), commit), "its lease is open");
+    }
+    assert!(!image.is_commit_of_ungranted_lease(&repository(1), &key(0, &stray)), "a backup was cut at its end");
+
+    // A malicious client can make the ledger forget a lease of its own, but not the last one.
+    for _ in 0..=protocol::limits::LEFT_LEASES_MAX.max(protocol::limits::ATTEMPTS_KEPT_MAX) {
+        grant(&mut ledger, 0, 1);
+    }
+    let forgotten = key(0, &stray);
+    assert_eq!(ledger.stray_commits(&repository(1), &DOMAIN, &[forgotten]).unknown, [forgotten]);
+    assert!(!ledger.is_commit_of_ungranted_lease(&repository(1), &forgotten));
+}
+
 /// A ledger whose first client has made nine commits. The records of the second to fourth and the sixth were dropped.
 fn with_floor() -> (Ledger, Vec<ObjectKey>) {
     let mut ledger = enrolled(2);

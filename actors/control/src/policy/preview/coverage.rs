@@ -64,7 +64,7 @@ pub(super) fn pattern_for_source(source: &str) -> String {
 }
 
 /// Whether a source is certain to contain all of `path`, which may have wildcards too.
-pub(super) fn covers(source: &str, path: &str, system: System) -> bool {
+pub(in crate::policy) fn covers(source: &str, path: &str, system: System) -> bool {
     let [source, path] =
         [source, path].map(|text| if system.ignores_case() { text.to_lowercase() } else { text.into() });
     let mut names = path.split_terminator('/');

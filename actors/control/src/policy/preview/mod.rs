@@ -3,7 +3,7 @@
 //! Invariant: a preview never refuses a change, and reports only what the change itself causes.
 
 mod contradictions;
-mod coverage;
+pub(super) mod coverage;
 mod exclusions;
 #[cfg(test)]
 mod job_tests;

@@ -37,13 +37,16 @@ use self::{
     status::OngoingFailure,
     writing::{FailedLedgerBackup, LedgerBackupContent, WriteFailureReason, WrittenBackupChain},
 };
-use crate::{context::Context, rounds};
+use crate::{context::Context, rollback, rounds};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The retry delay for a failed storage while no storage has a backup, for a full one, and for a missing secret.
 const SHORT_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The retry delay for a failed storage once a backup exists.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// The time for which the first backup waits for the rollback check. A rebuild would prefer a copy's backup of a
+/// rolled-back ledger for its later date, but the copies also need backups while a primary is down.
+const ROLLBACK_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The status of the ledger backups. `None` unless this node is the leader.
 pub type BackupStatusReceiver = watch::Receiver<Option<BackupStatus>>;
@@ -55,6 +58,7 @@ pub fn status_channel() -> (watch::Sender<Option<BackupStatus>>, BackupStatusRec
 
 /// Runs the task.
 pub async fn run(context: Context, status: watch::Sender<Option<BackupStatus>>) {
+    rollback::await_checks(&context, ROLLBACK_CHECK_TIMEOUT).await;
     let mut task = LedgerBackupTask::new(context, status);
     loop {
         let delay = task.round().await;
@@ -124,7 +128,8 @@ impl LedgerBackupTarget {
     ) -> (Self, BackupStepResult) {
         let began = context.env.clock.monotonic();
         let before = self.newest.as_ref().map(|last| &last.chain);
-        let chain = match context.secrets.primary_store(storage) {
+        let checked = rollback::rule_out(context, storage).await;
+        let chain = match checked.and_then(|()| context.secrets.primary_store(storage)) {
             Ok(store) => writing::write(&context.env, &*store, storage, content, before).await,
             Err(failure) => Err(failure.message.into()),
         };

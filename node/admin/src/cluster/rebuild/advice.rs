@@ -86,6 +86,19 @@ pub fn print_next_steps(remains: &RecoveredCluster, known_keyset: u64, output: C
             command!("nuthatch storage add --adopt")
         ));
     }
+    print_client_steps(remains, output);
+    if remains.has_same_credential {
+        note(&format!(
+            "The lost orchestrators had this credential too. Create a new one at the storage, set it with {}, and \
+             disable the old one.",
+            command!("nuthatch storage add --adopt")
+        ));
+    }
+}
+
+/// Prints the steps for the clients whose keys are newer than the ledger backup.
+pub fn print_client_steps(remains: &RecoveredCluster, output: CommandOutput) {
+    let note = |note: &str| output.note(&format!("Note: {}", text::escape_controls(note)));
     if !remains.unknown_clients.is_empty() {
         note(&format!(
             "{} enrolled after the ledger backup and must enroll again with a new data directory: {}. Keep the old \
@@ -103,13 +116,6 @@ pub fn print_next_steps(remains: &RecoveredCluster, known_keyset: u64, output: C
             command!("nuthatch token create --recover NAME --output token"),
             command!("nuthatch key rotate --new-kit --token-file token"),
             command!("nuthatch restore --from-storage")
-        ));
-    }
-    if remains.has_same_credential {
-        note(&format!(
-            "The lost orchestrators had this credential too. Create a new one at the storage, set it with {}, and \
-             disable the old one.",
-            command!("nuthatch storage add --adopt")
         ));
     }
 }

@@ -28,7 +28,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use self::{
-    advice::{print_findings, print_next_steps},
+    advice::{print_client_steps, print_findings, print_next_steps},
     other_locations::refuse_stale,
 };
 
@@ -309,6 +309,12 @@ pub fn describe_steps(remains: &RecoveredCluster, names: &[&str]) -> Vec<String>
             "trust the ledger backup {}, written by {}",
             remains.backup_name,
             text::escape_controls(&remains.author)
+        ),
+        format!(
+            "use the policies as of {} (revision {}); {} names each machine that then backs up less",
+            human::time(remains.backed_up_at),
+            remains.policy_revision(),
+            command!("nuthatch status").as_written()
         ),
         format!("make these its only orchestrators: {}", text::escape_controls(&names.join(", "))),
         "invalidate all unused tokens".into(),

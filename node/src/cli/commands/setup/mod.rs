@@ -68,6 +68,8 @@ use self::{
 /// If the storage holds a cluster, a terminal offers to rebuild its server, which needs the recovery sheet and its
 /// passphrase. Scripts give --root-key. The command shows a preview, and refuses while the old server answers.
 ///
+/// If this server was put back to an image or to an old copy of its files, run the command with --rebuild.
+///
 /// A server that was set up for this machine alone listens only on 127.0.0.1. To open it to other machines, run the
 /// command again with --address. It restarts the server.
 ///
@@ -82,6 +84,7 @@ Examples:
   nuthatch setup --join
   nuthatch setup --root-key sheet.html --dir /mnt/backup
   nuthatch setup --root-key - --from /mnt/usb --dir /mnt/new
+  nuthatch setup --rebuild
 
 With --json the server does not stay in the foreground. With --join, the keys
 are name, address, code, service and config. The preview of a rebuild has the

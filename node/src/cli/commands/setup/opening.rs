@@ -64,10 +64,14 @@ pub async fn begin(state: &mut SetupState, home: &Path, output: CommandOutput) -
         let config = Path::new(STORAGE_CONFIG);
         write_config(config, &with_new_listeners(&read_file(config)?, state))?;
     }
+    stop_running_server(state, home).await
+}
 
+/// Stops the server, whether systemd runs it or not.
+pub async fn stop_running_server(state: &mut SetupState, home: &Path) -> Result<(), CliError> {
     if state.is_service {
         systemd::stop(state).await?;
-    } else if let Some(server) = process_of(&config) {
+    } else if let Some(server) = process_of(&state.config_path(home)) {
         stop_server(server).await?;
         state.was_running = true;
     }

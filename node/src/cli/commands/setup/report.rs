@@ -64,6 +64,9 @@ impl SetupSummary<'_> {
             missing: outcome.missing_safeguards.iter().map(|missing| missing.safeguard.name()).collect(),
         };
         output.result_with_advice(report, || {
+            if self.is_rebuilt && state.is_rebuilt_in_place() {
+                return self.for_rolled_back_server(ending).join("\n\n");
+            }
             if state.is_household && !self.is_rebuilt {
                 return self.for_household(ending).join("\n\n");
             }
@@ -91,6 +94,18 @@ impl SetupSummary<'_> {
         } else {
             parts.push(format!("To finish the page, run {} again.", command!("nuthatch setup")));
         }
+        parts
+    }
+
+    fn for_rolled_back_server(&self, ending: Option<String>) -> Vec<String> {
+        let mut parts = vec![
+            "The server is rebuilt from its storage.".to_owned(),
+            format!(
+                "Pruning is off. Check that no recent pin is missing, and then run {}.",
+                command!("nuthatch storage prune --enable")
+            ),
+        ];
+        parts.extend(ending);
         parts
     }
 

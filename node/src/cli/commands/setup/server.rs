@@ -132,6 +132,15 @@ fn is_running(disk: &DataDir) -> bool {
     disk.lock(actors_client::state::NODE_LOCK.name).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }
 
+/// Keeps nodes out of the server's data directory. Fails if one uses it.
+pub fn lock_stopped(state: &SetupState) -> Result<Box<dyn env::disk::DiskLockGuard>, CliError> {
+    let disk = DataDir::open(&state.data_dir).map_err(|error| CliError::file("open", &state.data_dir, &error))?;
+    actors_client::state::NODE_LOCK.try_take(&disk)?.ok_or_else(|| {
+        CliError::retry(format!("a server still uses {}. Nothing was changed", state.data_dir.display()))
+            .hint("Stop it, and run this command again.")
+    })
+}
+
 /// Adds advice to run `setup` to the error of an outage, if this user's server is stopped. Only `setup` starts a server
 /// without systemd, also after a reboot.
 pub fn advise_start(error: CliError) -> CliError {
@@ -195,7 +204,8 @@ pub fn toml_string(path: &Path) -> toml::Value {
 
 /// Writes a file that holds no secret. Once the cluster has its storage, a file that exists is the admin's to edit.
 pub fn write_config(state: &SetupState, path: &Path, text: &str) -> Result<(), CliError> {
-    if state.stage > super::state::SetupStage::Begun && path.exists() {
+    let has_storage = state.stage > super::state::SetupStage::Begun || state.is_rebuilt_in_place();
+    if has_storage && path.exists() {
         return Ok(());
     }
     node_session::systemd::write_config(path, text)

@@ -61,6 +61,9 @@ pub struct RebuildChoices {
     pub has_new_primary: bool,
     /// Whether the lost server's fleet page could order backups, if there was one.
     pub page_may_order: Option<bool>,
+    /// Whether the server is not lost but was rolled back, and keeps its configuration, its page and its disks.
+    #[serde(default)]
+    pub is_in_place: bool,
 }
 
 /// The state of a setup.
@@ -138,6 +141,11 @@ impl SetupState {
     pub fn save(&self, home: &Path) -> Result<(), CliError> {
         let write = || DataDir::open(home)?.replace(STATE_FILE, &serde_json::to_vec_pretty(self)?);
         write().map_err(|error| CliError::file("write", &home.join(STATE_FILE), &error))
+    }
+
+    /// Whether the last rebuild was that of a server which was rolled back.
+    pub fn is_rebuilt_in_place(&self) -> bool {
+        self.rebuild.as_ref().is_some_and(|rebuild| rebuild.is_in_place)
     }
 
     /// The configuration of the node that runs the orchestrator.

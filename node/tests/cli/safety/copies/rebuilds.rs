@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::{Sites, files};
 use crate::{
+    emergencies::rollback::{without_later_witnesses, witnesses},
     safety::retention::admin,
     support::{
         agent::eventually,
@@ -98,6 +99,8 @@ fn a_rebuild_continues_the_history_that_followed_a_rollback() {
     sites.back_up(1);
     sites.stop_orchestrator();
     copy_files(&data, &image);
+    let repository = sites.fleet.path("storage/objects/buckets/bucket/fleet");
+    let known = witnesses(&repository);
     start(&mut sites);
     for seed in 2..=4 {
         sites.back_up(seed);
@@ -108,8 +111,10 @@ fn a_rebuild_continues_the_history_that_followed_a_rollback() {
     sites.stop_orchestrator();
     // The files are overwritten in place, because an orchestrator refuses to run on copies of its files.
     copy_files(&image, &data);
-    start(&mut sites);
-    sites.back_up(5);
+    without_later_witnesses(&repository, &known, || {
+        start(&mut sites);
+        sites.back_up(5);
+    });
 
     let adopt = sites.lose_orchestrator();
     let fleet = &sites.fleet;

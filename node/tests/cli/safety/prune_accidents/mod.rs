@@ -1,7 +1,7 @@
 //! Pruning and rebuilding when objects are missing, the storage goes back in time or is full, or the server is lost.
 
 mod kit_reading;
-mod server;
+pub mod server;
 mod table_cache;
 
 use std::{fs, path::Path};

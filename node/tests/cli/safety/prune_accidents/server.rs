@@ -53,8 +53,13 @@ impl Server {
 
     /// Runs a command, given as one line, in the server's directory.
     pub fn run(&self, line: &str) -> Done {
+        self.run_as_person(&format!("{line} --json"))
+    }
+
+    /// The same, with the output that a person gets.
+    pub fn run_as_person(&self, line: &str) -> Done {
         let mut command = nuthatch();
-        command.args(split_line(line)).arg("--json").current_dir(self.dir.path());
+        command.args(split_line(line)).current_dir(self.dir.path());
         run(command.env("NUTHATCH_HOME", self.path("home")).env("NUTHATCH_DATA_DIR", self.path("a")))
     }
 

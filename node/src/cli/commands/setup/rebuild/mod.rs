@@ -4,6 +4,7 @@
 //! continue. A copy is only read until the new primary has its objects, and is never made the primary.
 
 mod fill;
+mod in_place;
 mod plan;
 pub mod source;
 
@@ -50,6 +51,9 @@ pub struct RebuildArgs {
     /// storage, and it stays a copy.
     #[arg(long, value_name = "LOCATION", conflicts_with_all = FOR_FIRST_SERVER)]
     from: Option<String>,
+    /// Rebuild this server from its own storage, after it was rolled back to an earlier state.
+    #[arg(long = "rebuild", conflicts_with_all = FOR_FIRST_SERVER, conflicts_with_all = ["from", "dir", "storage"])]
+    in_place: bool,
     /// Leave out another storage or location that is lost, as for `cluster rebuild`. Can be repeated.
     #[arg(long, value_name = "NAME", conflicts_with = "join")]
     without: Vec<String>,
@@ -64,13 +68,13 @@ const FOR_FIRST_SERVER: [&str; 5] = ["name", "sources", "machines", "irreversibl
 /// Whether the flags ask for a rebuild, or an earlier run has left one unfinished.
 pub fn is_wanted(args: &SetupArgs, earlier: Option<&SetupState>) -> Result<bool, CliError> {
     let is_unfinished = earlier.is_some_and(|state| state.rebuild.is_some() && state.stage < SetupStage::Done);
-    let RebuildArgs { root_key, from, without, yes } = &args.rebuild;
+    let RebuildArgs { root_key, from, in_place, without, yes } = &args.rebuild;
     // An earlier run has saved the root key.
-    let has_key = root_key.is_some() || earlier.is_some_and(|state| state.rebuild.is_some());
+    let has_key = root_key.is_some() || *in_place || earlier.is_some_and(|state| state.rebuild.is_some());
     if !has_key && (*yes || !without.is_empty()) {
         return Err(CliError::usage("--yes and --without apply only to a rebuild, which needs --root-key"));
     }
-    Ok(is_unfinished || root_key.is_some() || from.is_some())
+    Ok(is_unfinished || *in_place || root_key.is_some() || from.is_some())
 }
 
 /// Rebuilds the cluster. `found_source` is the location that the questions for a new cluster have come across.
@@ -81,7 +85,10 @@ pub async fn run(
     output: CommandOutput,
 ) -> Result<CommandExit, CliError> {
     // There is no plan if an earlier run has rebuilt the cluster, and only the last steps remain.
-    let (mut state, plan) = match earlier_rebuild(home)? {
+    let rolled_back = if args.rebuild.in_place { in_place::begin_again(home)? } else { None };
+    let has_old_ledger = rolled_back.is_some();
+    let earlier = if has_old_ledger { rolled_back } else { earlier_rebuild(home)? };
+    let (mut state, plan) = match earlier {
         Some(state) if state.stage > SetupStage::Begun => {
             check_same_cluster(args, home, output).await?;
             if !names_same_locations(args, &state)? {
@@ -90,8 +97,12 @@ pub async fn run(
             (answers::require_same_address(args, state)?, None)
         }
         earlier => {
-            let confirmed_source = earlier.as_ref().and_then(|state| Some(state.rebuild.as_ref()?.source.clone()));
+            let begun = earlier.as_ref().filter(|_| !has_old_ledger);
+            let confirmed_source = begun.and_then(|state| Some(state.rebuild.as_ref()?.source.clone()));
             let (plan, state) = Box::pin(make_plan(args, home, found_source, earlier, output)).await?;
+            if has_old_ledger {
+                in_place::check_plan(&plan)?;
+            }
             let is_confirmed = args.rebuild.yes || confirmed_source.as_ref() == Some(&plan.source.address);
             rebuild::print_findings(&plan.remains, output);
             note_shared_disks(&plan, &state, output);
@@ -105,6 +116,9 @@ pub async fn run(
     state.is_household |= args.web.is_household();
     let page = web::ask(args, &state, home, plan.as_ref().map(|plan| &plan.passphrase), output).await?;
     if let Some(plan) = &plan {
+        if has_old_ledger {
+            in_place::retire_orchestrator(&mut state, home, &plan.remains, output).await?;
+        }
         save_for_resuming(home, &mut state, plan)?;
     }
 
@@ -138,6 +152,9 @@ pub async fn run(
 /// The state of an earlier rebuild. A server that `setup` has made for a new cluster is refused.
 fn earlier_rebuild(home: &Path) -> Result<Option<SetupState>, CliError> {
     match SetupState::load(home)? {
+        Some(state) if state.is_rebuilt_in_place() && state.stage == SetupStage::Done => {
+            Err(already_server_error(home, &state))
+        }
         Some(state) if state.rebuild.is_some() => Ok(Some(state)),
         Some(state) if answers::has_cluster(home)? || answers::is_adopted(&state.data_dir)? => {
             Err(already_server_error(home, &state))
@@ -151,8 +168,10 @@ fn already_server_error(home: &Path, state: &SetupState) -> CliError {
     if state.is_service {
         files += &format!(", {} and {STORAGE_CONFIG}", super::systemd::DATA_DIRECTORIES);
     }
-    CliError::invalid("`setup` has made this machine the server of a cluster. Nothing was changed")
-        .hint(format!("To rebuild here all the same, stop that server, and move {files} aside."))
+    CliError::invalid("`setup` has made this machine the server of a cluster. Nothing was changed").hint(format!(
+        "If it was rolled back, run {}. To rebuild here from elsewhere, stop that server, and move {files} aside.",
+        command!("nuthatch setup --rebuild")
+    ))
 }
 
 /// Whether the flags only repeat those of the rebuild that has made this server.
@@ -255,6 +274,10 @@ async fn carry_out(
     output: CommandOutput,
 ) -> Result<CommandExit, CliError> {
     let _guard = OperatorHome::of(env).lock()?;
+    if state.is_rebuilt_in_place() {
+        // The old orchestrator may have taken commits since the preview.
+        plan.read_again(args, env).await?;
+    }
     let mut exit = if plan.remains.damaged_commits.is_empty() { CommandExit::Success } else { CommandExit::FileErrors };
     let primary = match (plan.new_bucket.take(), &state.directory) {
         (Some((mut bucket, keys)), _) => {
@@ -307,6 +330,10 @@ async fn carry_out(
     state.stage = SetupStage::StorageAdded;
     state.save(home)?;
 
+    if state.is_rebuilt_in_place() {
+        in_place::print_next_steps(&remains, output);
+        return Ok(exit);
+    }
     rebuild::print_next_steps(&remains, key.trust.keyset_floor, output);
     output.note(&format!(
         "Note: The keys that were on the lost server are still valid. If it may be in other hands, remove them: \

@@ -85,6 +85,11 @@ impl ServerRebuildPlan {
         if !is_adopted {
             plan.check_lost(env).await?;
             rebuild::refuse_stale(&plan.remains, "--from")?;
+        } else if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.is_rebuilt_in_place())
+            && !plan.old_addresses().contains(&earlier.host_port(earlier.port))
+        {
+            // The cluster has left this server since the image was taken.
+            plan.check_lost(env).await?;
         }
         let state = match earlier {
             Some(earlier) => plan.resume(args, answers::require_same_address(args, earlier)?)?,
@@ -94,6 +99,12 @@ impl ServerRebuildPlan {
             plan.objects_to_copy = Some(plan.source.store.list("").await?);
         }
         Ok((plan, state))
+    }
+
+    /// Reads the cluster again.
+    pub async fn read_again(&mut self, args: &SetupArgs, env: &Env) -> Result<(), CliError> {
+        self.remains = Box::pin(read_lost_cluster(args, env, &self.source, &self.root_key)).await?;
+        Ok(())
     }
 
     /// Fails while an orchestrator of the old cluster answers.
@@ -136,7 +147,8 @@ impl ServerRebuildPlan {
 
         let has_new_primary = Box::pin(self.choose_primary(args, &mut state, output)).await?;
         let page_may_order = web::former_page_may_order(self.remains.people());
-        state.rebuild = Some(RebuildChoices { source: self.source.address.clone(), has_new_primary, page_may_order });
+        let source = self.source.address.clone();
+        state.rebuild = Some(RebuildChoices { source, has_new_primary, page_may_order, is_in_place: false });
         Ok(state)
     }
 
@@ -245,6 +257,7 @@ impl ServerRebuildPlan {
         }
         if let Some(rebuild) = &mut state.rebuild
             && rebuild.source != self.source.address
+            && !rebuild.is_in_place
         {
             // The primary is not filled again once the cluster has begun to use it.
             if answers::is_adopted(&state.data_dir)? {
@@ -444,7 +457,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let source = directory.path().join("usb").display().to_string();
         let hint = |address: &str, has_new_primary| {
-            let rebuild = RebuildChoices { source: source.clone(), has_new_primary, page_may_order: None };
+            let rebuild =
+                RebuildChoices { source: source.clone(), has_new_primary, page_may_order: None, is_in_place: false };
             let earlier = SetupState {
                 data_dir: directory.path().join("server"),
                 rebuild: Some(rebuild),
