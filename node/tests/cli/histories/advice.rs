@@ -30,7 +30,7 @@ pub struct Issue {
     pub machine: Option<usize>,
     pub kind: String,
     pub text: String,
-    advice: String,
+    pub advice: String,
 }
 
 impl Issue {

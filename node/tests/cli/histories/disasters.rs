@@ -76,7 +76,7 @@ impl Household {
     }
 
     /// Other rules ensure that a listed snapshot restores, or is given up only if no disk has it.
-    fn check_survivors(&self, survivors: &[Vec<Listed>]) -> Checked {
+    pub fn check_survivors(&self, survivors: &[Vec<Listed>]) -> Checked {
         for (machine, survivors) in self.machines.iter().zip(survivors).filter(|(_, kept)| !kept.is_empty()) {
             let listed = self.shell.list(&format!("snapshot retention {}", machine.name), "snapshots")?;
             for Listed { id, .. } in survivors {
@@ -262,7 +262,7 @@ impl Household {
     }
 
     /// The admin repeats the changes of sources and jobs that the ledger backup lacked.
-    fn reconnect_machines(&mut self) -> Checked {
+    pub fn reconnect_machines(&mut self) -> Checked {
         for index in 0..self.machines.len() {
             self.readmit(index).or_else(|fault| Rule::MachineContinues.broken(fault.finding))?;
             self.set_sources(index, self.machines[index].sources)?;

@@ -18,6 +18,7 @@ mod policies;
 mod previews;
 mod recovery;
 mod rewrites;
+mod rollback;
 mod rules;
 mod secrets;
 mod shell;

@@ -191,6 +191,8 @@ pub enum Step {
     LosePrimary,
     /// The cluster is rebuilt from the server's disk.
     LoseServer,
+    /// The server goes back to an image from before each machine's last backup. Its disk does not.
+    RollBack,
     /// The cluster is rebuilt from the disk that had the last round.
     Fire,
     /// The words read the disk that had the last round, and `setup` rebuilds the server from it and the sheet.
@@ -287,6 +289,7 @@ impl Household {
             Step::Fill { location } => self.fill(*location),
             Step::LosePrimary => self.lose_primary(),
             Step::LoseServer => self.lose_server(),
+            Step::RollBack => self.roll_back_server(),
             Step::Fire => self.fire(),
             Step::FireAndPaper => self.fire_and_paper(),
             Step::Recover { who, full_disk } => self.recover(index(who), *full_disk),
