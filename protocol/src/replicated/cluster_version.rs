@@ -22,6 +22,7 @@
 //! - Level 11: an admin's statement can link a rewritten snapshot to its original. Holds can be released for one series,
 //!   and a policy can exclude a pattern from the job `main` alone. An order to pause is kept until the pause is over.
 //!   The audit trail has shares and changes of escrow, and an admin can end a share.
+//! - Level 12: the changes of release 0.8.0.
 
 use std::fmt;
 
@@ -73,6 +74,8 @@ pub const REPLACEMENTS: u8 = 11;
 pub const SEPARATE_JOBS: u8 = 11;
 /// The level from which shares and changes of escrow are audited, and an admin can end a share.
 pub const ACCESS_AUDIT: u8 = 11;
+/// The level from which an admin can list purged snapshots again that a surviving location still has.
+pub const RELISTING: u8 = 12;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,7 +88,7 @@ pub struct ClusterVersions {
 
 impl ClusterVersions {
     /// Those of this program.
-    pub const OWN: Self = Self { first: FIRST, last: REPLACEMENTS };
+    pub const OWN: Self = Self { first: FIRST, last: RELISTING };
 
     /// Whether this level is one of them.
     pub const fn supports(&self, level: u8) -> bool {
