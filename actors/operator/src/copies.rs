@@ -157,8 +157,8 @@ impl Operator {
     }
 
     /// Makes a copy the primary, and the primary a copy. It first waits up to `SWEEP_TIMEOUT` while a sweep is deleting
-    /// from the copy. The caller brings the copy up to date beforehand, if it can. Where the copy has only the original of
-    /// a rewritten snapshot, that is listed again.
+    /// from the copy. The caller brings the copy up to date beforehand, if it can. Snapshots that must stand in for
+    /// those which the copy lacks are listed again.
     #[env::boxed]
     pub async fn promote_copy(&self, repository: RepositoryId, slot: Slot) -> Result<(), Failure> {
         let deadline = self.env.clock.monotonic() + SWEEP_TIMEOUT;
@@ -168,7 +168,8 @@ impl Operator {
         }
         let mut storage = self.storage(repository).await?;
         if storage.primary().slot != slot {
-            self.relist_uncopied_originals(repository, &[slot]).await?;
+            let copy = storage.location(slot).ok_or_else(copy_removed_error)?;
+            self.relist_for_copies(repository, &[copy]).await?;
             storage.promote(slot, self.env.clock.now())?;
         }
         self.submit(vec![Payload::Storage(storage)]).await

@@ -1,188 +1,256 @@
-//! Lists the originals of rewritten snapshots again before copies that lack the replacements take the primary's place,
-//! by a promotion or a refill (I27).
-
-use std::collections::BTreeMap;
+//! Lists snapshots again before older copies take the primary's place, by a promotion or a refill (I27).
+//!
+//! `control::snapshots::SnapshotsToRelist` chooses them. A disk may be unplugged at this point, so the ledger's record of
+//! its rounds says what it has.
 
 use control::{
     copies::CopyContents,
-    snapshots::{FallbackOriginal, fallback_originals},
+    snapshots::{MarkedSnapshot, RewrittenSnapshot, SnapshotsToRelist, listed_originals},
 };
 use env::store::StoreError;
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId, SnapshotId},
     names::MARKER,
-    record::{Slot, Storage, StorageCredential},
-    replicated::{Disposition, DispositionAction, LocationState, SnapshotRecord},
-    wire::SnapshotReview,
+    record::{Location, Storage, StorageCredential},
+    replicated::{Disposition, DispositionAction, LocationState, SnapshotRecord, cluster_version},
+    time::UnixMillis,
+    wire::{self, SnapshotReview},
 };
 
 use super::{Operator, storages_and_tokens::unusable_storage_error};
 
-/// A forgotten original that a copy has, and the listed replacement that it lacks.
+/// The snapshots of one client that a takeover lists again.
 #[derive(Debug, Clone)]
-pub struct UncopiedRewrite {
-    /// The original.
-    pub original: SnapshotRecord,
-    /// The replacement.
-    pub replacement: SnapshotId,
-    is_pinned: bool,
+pub struct ClientRelisting {
+    client: ClientId,
+    /// The originals that the copies have, each with the listed replacement that they lack.
+    pub rewritten: Vec<(SnapshotRecord, SnapshotId)>,
+    /// The snapshots that have expired and were purged, and that the copies still have.
+    pub expired: Vec<SnapshotId>,
+    /// The snapshots that have a pin too many after the undelete.
+    surplus_pins: Vec<SnapshotId>,
+    undoes_purges: bool,
 }
 
-impl UncopiedRewrite {
-    /// Those of one client in a copy with this state. A purged original no longer counts.
-    pub fn find(review: &SnapshotReview, repository: RepositoryId, state: &LocationState) -> Vec<Self> {
-        Self::find_among(review, repository, &[CopyContents::of(state)])
+/// The ledger's knowledge of a copy that is about to take over.
+struct SurvivingCopy {
+    contents: CopyContents,
+    has_had_round: bool,
+    /// The time after which it has missed every purge. None if purged snapshots cannot be listed again.
+    unpurged_after: Option<UnixMillis>,
+}
+
+impl SurvivingCopy {
+    /// `since` is the time at which it became a copy. Before that, it may have been the primary that was pruned.
+    fn of(state: &LocationState, since: UnixMillis, can_undo_purges: bool) -> Self {
+        // A round brings the prune records, and a sweep may delete after a round that has failed at its end.
+        let deleting_sweep = state.sweep.as_ref().filter(|sweep| sweep.objects > 0);
+        let swept_at = deleting_sweep.map(|sweep| sweep.at).unwrap_or_default();
+        let last_update = state.round.map(|round| round.began.max(round.ended).max(swept_at).max(since));
+        Self {
+            contents: CopyContents::of(state),
+            has_had_round: state.round.is_some(),
+            unpurged_after: last_update.filter(|_| can_undo_purges),
+        }
     }
 
-    /// Those whose replacement is in none of these copies.
-    fn find_among(review: &SnapshotReview, repository: RepositoryId, copies: &[CopyContents]) -> Vec<Self> {
-        let in_storage = || review.snapshots.items.iter().filter(|reviewed| reviewed.record.repository == repository);
-        let records: Vec<&SnapshotRecord> = in_storage().map(|reviewed| &reviewed.record).collect();
-        let dispositions: BTreeMap<SnapshotId, Disposition> =
-            in_storage().filter_map(|reviewed| Some((reviewed.record.id, reviewed.disposition?))).collect();
-        let is_listed =
-            |record: &SnapshotRecord| dispositions.get(&record.id).and_then(Disposition::forgotten).is_none();
-        let is_stored = |record: &SnapshotRecord| {
-            let is_purged = dispositions.get(&record.id).is_some_and(Disposition::is_purged);
-            !is_purged && copies.iter().any(|copy| copy.restorability(record, record.at).is_possible())
+    fn may_have(&self, snapshot: &MarkedSnapshot<'_>) -> bool {
+        let is_purged_here = |purged_at| self.unpurged_after.is_none_or(|after| purged_at <= after);
+        if snapshot.purged_at().is_some_and(is_purged_here) {
+            return false;
+        }
+        if !self.has_had_round {
+            // Its contents are unknown. Any round that has brought a replacement has brought its unpurged original too.
+            return !snapshot.is_listed();
+        }
+        self.contents.restorability(snapshot.record, snapshot.record.at).is_possible()
+    }
+}
+
+fn history_in(review: &SnapshotReview, repository: RepositoryId) -> Vec<MarkedSnapshot<'_>> {
+    let in_storage = review.snapshots.items.iter().filter(|reviewed| reviewed.record.repository == repository);
+    in_storage.map(MarkedSnapshot::from).collect()
+}
+
+impl ClientRelisting {
+    fn plan(client: ClientId, history: &[MarkedSnapshot<'_>], copies: &[SurvivingCopy]) -> Self {
+        let is_stored = |snapshot: &MarkedSnapshot<'_>| copies.iter().any(|copy| copy.may_have(snapshot));
+        let SnapshotsToRelist { rewritten, mut expired } = SnapshotsToRelist::find(history, &is_stored);
+        // Retention brings back the unpurged ones by itself, once their successors turn out to be damaged.
+        expired.retain(|snapshot| snapshot.purged_at().is_some());
+        let expired: Vec<SnapshotId> = expired.iter().map(|snapshot| snapshot.record.id).collect();
+
+        // An undelete pins, so either the original or the replacement has a pin too many.
+        let surplus_pin = |RewrittenSnapshot { original, replacement }: &RewrittenSnapshot<'_>| {
+            if replacement.disposition == Some(Disposition::Pinned) {
+                replacement.record.id
+            } else {
+                original.record.id
+            }
         };
-        let rewrite = |FallbackOriginal { original, replacement }: FallbackOriginal<'_>| Self {
-            original: original.clone(),
-            replacement: replacement.id,
-            is_pinned: dispositions.get(&replacement.id) == Some(&Disposition::Pinned),
-        };
-        fallback_originals(&records, &is_listed, &is_stored).into_iter().map(rewrite).collect()
+        Self {
+            client,
+            surplus_pins: rewritten.iter().map(surplus_pin).chain(expired.iter().copied()).collect(),
+            undoes_purges: !expired.is_empty() || rewritten.iter().any(|pair| pair.original.purged_at().is_some()),
+            rewritten: rewritten
+                .iter()
+                .map(|pair| (pair.original.record.clone(), pair.replacement.record.id))
+                .collect(),
+            expired,
+        }
+    }
+
+    /// The statements to sign. An interruption only ever leaves more listed or pinned.
+    fn steps(&self) -> [(DispositionAction, Vec<SnapshotId>); 3] {
+        let originals = self.rewritten.iter().map(|(original, _)| original.id);
+        [
+            (DispositionAction::Undelete, originals.chain(self.expired.iter().copied()).collect()),
+            (DispositionAction::Unpin, self.surplus_pins.clone()),
+            // The new primary lacks them, so they would stop every prune for as long as they can be undeleted.
+            (DispositionAction::ForgetNow, self.rewritten.iter().map(|(_, replacement)| *replacement).collect()),
+        ]
     }
 }
 
 impl Operator {
-    /// Lists the originals that must stand in once an empty primary is filled from its copies, and returns them.
-    ///
-    /// Call it before the marker is written. A location with a marker has not been lost, or has been prepared already.
+    /// Whether a location has no marker. One that has a marker has not been lost, or has been prepared already.
     #[env::boxed]
-    pub async fn prepare_refill(
-        &self,
-        new_primary: &Storage,
-        credential: &StorageCredential,
-    ) -> Result<Vec<SnapshotRecord>, Failure> {
-        let store = self.env.storages.store(new_primary, credential).map_err(unusable_storage_error)?;
+    pub async fn is_unmarked(&self, location: &Storage, credential: &StorageCredential) -> Result<bool, Failure> {
+        let store = self.env.storages.store(location, credential).map_err(unusable_storage_error)?;
         match store.head(MARKER).await {
-            Err(StoreError::NotFound { .. }) => {}
-            Err(error) => return Err(unusable_storage_error(error)),
-            Ok(_) => return Ok(Vec::new()),
+            Ok(_) => Ok(false),
+            Err(StoreError::NotFound { .. }) => Ok(true),
+            Err(error) => Err(unusable_storage_error(error)),
         }
-        let repository = new_primary.repository;
-        let slots: Vec<Slot> = self.storage(repository).await?.copies().iter().map(|copy| copy.slot).collect();
-        self.relist_uncopied_originals(repository, &slots).await
     }
 
-    /// Lists the originals whose replacements are in none of these copies, and returns them.
-    pub(super) async fn relist_uncopied_originals(
+    /// The snapshots that are listed again if only these copies of a storage survive. Nothing is changed.
+    #[env::boxed]
+    pub async fn plan_relisting(
         &self,
         repository: RepositoryId,
-        slots: &[Slot],
-    ) -> Result<Vec<SnapshotRecord>, Failure> {
-        let mut copies = Vec::new();
-        for slot in slots {
-            copies.push(CopyContents::of(&self.location_state(repository, *slot).await?));
+        copies: &[Location],
+    ) -> Result<Vec<ClientRelisting>, Failure> {
+        let can_undo_purges = self.call(wire::GetVersions {}).await?.active >= Some(cluster_version::RELISTING);
+        let mut survivors = Vec::new();
+        for copy in copies {
+            let state = self.location_state(repository, copy.slot).await?;
+            survivors.push(SurvivingCopy::of(&state, copy.since, can_undo_purges));
         }
-        let mut originals = Vec::new();
+        let mut plans = Vec::new();
         for status in self.clients().await? {
             let client = status.enrollment.client;
             let review = self.review_snapshots(client, None).await?;
-            let rewrites = UncopiedRewrite::find_among(&review, repository, &copies);
-            self.relist_originals(client, &rewrites).await?;
-            originals.extend(rewrites.into_iter().map(|rewrite| rewrite.original));
+            plans.push(ClientRelisting::plan(client, &history_in(&review, repository), &survivors));
         }
-        Ok(originals)
+        Ok(plans)
     }
 
-    /// Lists each original with the pin of its replacement, and forgets the replacement. An interruption only ever
-    /// leaves more listed or pinned.
-    async fn relist_originals(&self, client: ClientId, rewrites: &[UncopiedRewrite]) -> Result<(), Failure> {
-        let steps = relisting_steps(rewrites);
-        for (action, snapshots) in steps.iter().filter(|(_, snapshots)| !snapshots.is_empty()) {
-            let review = self.review_snapshots(client, None).await?;
-            self.change_dispositions((client, &review), *action, snapshots).await?;
+    /// Lists the snapshots that must stand in once only these copies survive. Call it before they take over.
+    #[env::boxed]
+    pub async fn relist_for_copies(&self, repository: RepositoryId, copies: &[Location]) -> Result<(), Failure> {
+        for plan in self.plan_relisting(repository, copies).await? {
+            for (action, snapshots) in plan.steps().iter().filter(|(_, snapshots)| !snapshots.is_empty()) {
+                let review = self.review_snapshots(plan.client, None).await?;
+                if *action == DispositionAction::Undelete && plan.undoes_purges {
+                    self.undo_purges((plan.client, &review), snapshots).await?;
+                } else {
+                    self.change_dispositions((plan.client, &review), *action, snapshots).await?;
+                }
+            }
         }
         Ok(())
     }
-}
 
-fn relisting_steps(rewrites: &[UncopiedRewrite]) -> [(DispositionAction, Vec<SnapshotId>); 3] {
-    let originals = rewrites.iter().map(|rewrite| rewrite.original.id).collect();
-    let replacements = rewrites.iter().map(|rewrite| rewrite.replacement).collect();
-    // An undelete pins, so either the original or the replacement has a pin too many.
-    let surplus_pin =
-        |uncopied: &UncopiedRewrite| if uncopied.is_pinned { uncopied.replacement } else { uncopied.original.id };
-    [
-        (DispositionAction::Undelete, originals),
-        (DispositionAction::Unpin, rewrites.iter().map(surplus_pin).collect()),
-        // The new primary lacks them, so they would stop every prune for as long as they can be undeleted.
-        (DispositionAction::ForgetNow, replacements),
-    ]
+    /// The snapshots in a storage that are listed although a rewrite has removed files from them.
+    #[env::boxed]
+    pub async fn listed_originals(&self, repository: RepositoryId) -> Result<Vec<SnapshotRecord>, Failure> {
+        let mut originals = Vec::new();
+        for status in self.clients().await? {
+            let review = self.review_snapshots(status.enrollment.client, None).await?;
+            originals.extend(listed_originals(&history_in(&review, repository)));
+        }
+        Ok(originals)
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use protocol::{
-        replicated::{CopyRound, ForgottenBy},
-        wire::{Page, ReviewedSnapshot},
-    };
+    use protocol::replicated::{CopyRound, CopySweep, Forgotten, ForgottenBy};
 
     use super::*;
-    use crate::fixtures::{LEASE, REPOSITORY, day, forgotten, snapshot};
+    use crate::fixtures::{CLIENT, LEASE, day, forgotten, snapshot};
+
+    fn rewrite(number: u8, of: u8) -> SnapshotRecord {
+        snapshot(number).with_imported(Some(day(of)))
+    }
+
+    fn purged(by: ForgottenBy, on: u8) -> Option<Disposition> {
+        Some(Disposition::Forgotten(Forgotten { at: day(on), by, purged: Some(LEASE) }))
+    }
+
+    fn round_on(number: u8) -> LocationState {
+        LocationState { round: Some(CopyRound { began: day(number), ..CopyRound::default() }), ..Default::default() }
+    }
+
+    fn copied_on(number: u8) -> SurvivingCopy {
+        SurvivingCopy::of(&round_on(number), day(0), true)
+    }
+
+    /// The numbers of the snapshots that are undeleted, unpinned and forgotten, and whether that undoes a purge.
+    fn steps(history: &[(SnapshotRecord, Option<Disposition>)], copies: &[SurvivingCopy]) -> ([Vec<u8>; 3], bool) {
+        let history: Vec<_> =
+            history.iter().map(|(record, disposition)| MarkedSnapshot { record, disposition: *disposition }).collect();
+        let plan = ClientRelisting::plan(CLIENT, &history, copies);
+        (plan.steps().map(|(_, snapshots)| snapshots.iter().map(|id| id.0[0]).collect()), plan.undoes_purges)
+    }
 
     #[test]
     fn originals_that_a_copy_has_take_the_place_and_the_pin_of_replacements_that_it_lacks() {
         let given_up = Some(forgotten(ForgottenBy::Admin, None));
-        let rewrite = |number, of| snapshot(number).with_imported(Some(day(of)));
-        let elsewhere = |record| SnapshotRecord { repository: RepositoryId([9; 16]), ..record };
-        // The last round began on day 10.
         let history = [
             (snapshot(1), given_up),
             (snapshot(2), given_up),
-            (snapshot(3), Some(forgotten(ForgottenBy::Admin, Some(LEASE)))),
+            (snapshot(3), purged(ForgottenBy::Admin, 9)),
             (snapshot(4), given_up),
             (snapshot(5), given_up),
-            (elsewhere(snapshot(6)), given_up),
             (rewrite(9, 4), None),
             (snapshot(10), given_up),
             (rewrite(11, 1), None),
             (rewrite(12, 2), Some(Disposition::Pinned)),
             (rewrite(13, 3), None),
             (rewrite(14, 5), given_up),
-            (elsewhere(rewrite(15, 6)), None),
             (rewrite(16, 10), None),
         ];
-        let items = history.map(|(record, disposition)| ReviewedSnapshot { record, disposition, keep: None }).into();
-        let review = SnapshotReview {
-            incarnation: 1,
-            statements: 0,
-            rules: Vec::new(),
-            hold: None,
-            shares: 0,
-            separated: Vec::new(),
-            snapshots: Page { items, more: false },
-        };
-        let copied_on = |number| LocationState {
-            round: Some(CopyRound { began: day(number), ..CopyRound::default() }),
-            ..LocationState::default()
-        };
-        let rewrites = UncopiedRewrite::find(&review, REPOSITORY, &copied_on(10));
-
-        let ids = |numbers: [u8; 2]| numbers.map(|number| snapshot(number).id).to_vec();
-        let expected = [
-            (DispositionAction::Undelete, ids([1, 2])),
-            (DispositionAction::Unpin, ids([1, 12])),
-            (DispositionAction::ForgetNow, ids([11, 12])),
-        ];
-        assert_eq!(relisting_steps(&rewrites), expected);
-
+        assert_eq!(steps(&history, &[copied_on(10)]), ([vec![1, 2], vec![1, 12], vec![11, 12]], false));
         // A second copy has the first of those replacements.
-        let copies = [10, 12].map(|number| CopyContents::of(&copied_on(number)));
-        let rewrites = UncopiedRewrite::find_among(&review, REPOSITORY, &copies);
-        assert_eq!(Vec::from_iter(rewrites.iter().map(|rewrite| rewrite.original.id)), ids([2, 10]));
+        assert_eq!(steps(&history, &[copied_on(10), copied_on(12)]).0[0], [2, 10]);
+        let unknown = SurvivingCopy::of(&LocationState::default(), day(0), true);
+        assert_eq!(steps(&history, &[unknown]).0[0], [4, 1, 2, 10]);
+    }
+
+    #[test]
+    fn purged_snapshots_are_listed_again_only_for_a_copy_that_has_missed_the_purge() {
+        let history = [
+            (snapshot(1), purged(ForgottenBy::Policy(1), 4)),
+            (snapshot(2), purged(ForgottenBy::Policy(1), 8)),
+            (snapshot(3), purged(ForgottenBy::Admin, 8)),
+            (snapshot(4), purged(ForgottenBy::AdminNow, 8)),
+            (snapshot(6), purged(ForgottenBy::Policy(1), 8)),
+            (rewrite(7, 4), None),
+        ];
+        assert_eq!(steps(&history, &[copied_on(5)]), ([vec![4, 2], vec![4, 2], vec![7]], true));
+
+        let sweep = CopySweep { at: day(9), objects: 1, ..CopySweep::default() };
+        for (copy, case) in [
+            (copied_on(9), "it is up to date"),
+            (SurvivingCopy::of(&LocationState { sweep: Some(sweep), ..round_on(5) }, day(0), true), "it was swept"),
+            (SurvivingCopy::of(&round_on(5), day(9), true), "it was the primary at the time"),
+            (SurvivingCopy::of(&round_on(5), day(0), false), "the cluster version is too old"),
+            (SurvivingCopy::of(&LocationState::default(), day(0), true), "its contents are unknown"),
+        ] {
+            assert_eq!(steps(&history, &[copy]), Default::default(), "{case}");
+        }
     }
 }

@@ -40,7 +40,7 @@ pub use admins::{AdminRemoval, ChangedAdmins};
 pub use adoption::{AdoptionCandidate, init};
 pub use domains::SecretDelivery;
 use env::Env;
-pub use fallbacks::UncopiedRewrite;
+pub use fallbacks::ClientRelisting;
 pub use policies::{PolicyAmendment, PolicyEdit};
 use protocol::{
     codec,

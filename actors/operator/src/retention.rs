@@ -39,6 +39,21 @@ impl Operator {
         self.send_statements(batches.map(|batch| self.next_statement((client, review), action, batch)).collect()).await
     }
 
+    /// Undeletes snapshots even if they are purged. It needs an admin and cluster version 12.
+    pub(super) async fn undo_purges(
+        &self,
+        (client, review): (ClientId, &wire::SnapshotReview),
+        snapshots: &[SnapshotId],
+    ) -> Result<(), Failure> {
+        let mut statements = Vec::new();
+        for batch in snapshots.chunks(limits::MARKS_AT_ONCE) {
+            let mut statement = self.next_statement((client, review), DispositionAction::Undelete, batch);
+            statement.set_undoes_purges();
+            statements.push(statement);
+        }
+        self.send_statements(statements).await
+    }
+
     /// Forgets snapshots, and declares that all other backups of the client are given up too. The list may be empty.
     #[env::boxed]
     pub async fn give_up_backups(

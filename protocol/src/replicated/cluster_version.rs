@@ -22,7 +22,7 @@
 //! - Level 11: an admin's statement can link a rewritten snapshot to its original. Holds can be released for one series,
 //!   and a policy can exclude a pattern from the job `main` alone. An order to pause is kept until the pause is over.
 //!   The audit trail has shares and changes of escrow, and an admin can end a share.
-//! - Level 12: the changes of release 0.8.0.
+//! - Level 12: an admin's statement can list purged snapshots again.
 
 use std::fmt;
 

@@ -44,7 +44,7 @@ pub struct Forgotten {
     pub at: UnixMillis,
     /// What authorized forgetting it.
     pub by: ForgottenBy,
-    /// The log position of the purge. A purged snapshot cannot be undeleted.
+    /// The log position of the purge. Only a takeover by a copy that still has its data lists it again.
     pub purged: Option<LeaseId>,
 }
 
@@ -111,6 +111,8 @@ impl DispositionStatement {
     const REPLACEMENTS: u32 = 1;
     /// The extension with the time at which the signer gave up all backups of the client.
     const GIVES_UP_ALL: u32 = 2;
+    /// The empty, critical extension that lets an undelete bring back purged snapshots. Cluster version 12.
+    const UNDOES_PURGES: u32 = 3;
 
     /// Whether it declares replacements, even an empty or unreadable list of them.
     pub fn has_replacements(&self) -> bool {
@@ -142,6 +144,17 @@ impl DispositionStatement {
         self.more.set(Self::GIVES_UP_ALL, &at);
     }
 
+    /// Whether it also applies to purged snapshots.
+    pub fn undoes_purges(&self) -> bool {
+        self.more.get(Self::UNDOES_PURGES).is_some()
+    }
+
+    /// Makes it a statement that undeletes its snapshots even if they are purged, because a copy still has their data.
+    pub fn set_undoes_purges(&mut self) {
+        self.action = DispositionAction::Undelete;
+        self.more.set(Self::UNDOES_PURGES, &());
+    }
+
     /// Signs it.
     pub fn sign(&self, person: &Signer) -> Signed {
         Signed::new(person, sign::DISPOSITIONS, codec::encode(self))
@@ -150,7 +163,7 @@ impl DispositionStatement {
     /// Checks the signature and decodes it. The caller checks the author's role.
     pub fn verify(signed: &Signed) -> Result<Self, DecodeError> {
         let statement: Self = signed.verify_and_decode(Self::WHAT, sign::DISPOSITIONS)?;
-        statement.more.check_critical(Self::WHAT, &[Self::REPLACEMENTS]).map(|()| statement)
+        statement.more.check_critical(Self::WHAT, &[Self::REPLACEMENTS, Self::UNDOES_PURGES]).map(|()| statement)
     }
 }
 

@@ -15,7 +15,10 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::Ledger;
+use crate::{
+    Ledger,
+    snapshots::{MarkedSnapshot, RewrittenSnapshot, SnapshotsToRelist},
+};
 
 /// The answer for one snapshot in one copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +83,25 @@ impl CopyContents {
     /// Whether the copy alone can restore an unpurged snapshot, whose time is corrected by this ledger.
     pub fn restorability_in(&self, ledger: &Ledger, snapshot: &SnapshotRecord) -> Restorability {
         self.restorability(snapshot, ledger.corrected_time(snapshot.at))
+    }
+
+    /// The unpurged originals that the copy may have in place of their replacements. A purge must wait for these (I27).
+    ///
+    /// Where its contents are unknown, as before its first round or after a rebuild, it counts as a copy that has every
+    /// original and lacks every replacement.
+    pub fn awaited_rewrites<'a>(
+        &self,
+        history: &[MarkedSnapshot<'a>],
+        committed_at: &dyn Fn(&SnapshotRecord) -> UnixMillis,
+    ) -> Vec<RewrittenSnapshot<'a>> {
+        let is_stored = |snapshot: &MarkedSnapshot<'_>| {
+            let restorability = self.restorability(snapshot.record, committed_at(snapshot.record));
+            if snapshot.is_listed() {
+                return restorability == Restorability::Yes;
+            }
+            snapshot.purged_at().is_none() && (self.round_began.is_none() || restorability.is_possible())
+        };
+        SnapshotsToRelist::find(history, &is_stored).rewritten
     }
 
     /// Counts the listed snapshots from before the last round that the copy cannot restore. None before the first

@@ -19,7 +19,7 @@ use protocol::{
 use crate::{
     Ledger, RecordSet,
     copies::{CopyContents, Restorability},
-    snapshots::{FallbackOriginal, fallback_originals},
+    snapshots::fallback_originals,
 };
 
 /// The forgotten snapshots of one client whose grace period is over, by their sequence numbers.
@@ -27,7 +27,7 @@ use crate::{
 pub struct DuePurges {
     /// Those that a prune purges now.
     pub snapshots: BTreeSet<u64>,
-    /// Those that stay, each with the name of a copy that has it and lacks its replacement.
+    /// Those that stay, each with the name of a copy that may have it and lack its replacement.
     pub awaiting_copy: BTreeMap<u64, String>,
 }
 
@@ -48,14 +48,14 @@ impl DuePurges {
             due.snapshots.remove(&sequence);
         }
 
+        let marked = ledger.marked_history(client, repository);
         let copies = records.storage(repository).map(Storage::copies).unwrap_or_default();
         for copy in copies.iter().filter(|copy| !copy.settings.has_waiver(now)) {
             let contents = CopyContents::of(&ledger.location_state(repository, copy.slot));
-            let is_listed = |snapshot: &SnapshotRecord| !ledger.is_forgotten(snapshot);
-            let is_stored = |snapshot: &SnapshotRecord| contents.restorability_in(ledger, snapshot).is_possible();
-            for FallbackOriginal { original, .. } in fallback_originals(&history, &is_listed, &is_stored) {
-                if due.snapshots.remove(&original.commit.sequence) {
-                    due.awaiting_copy.insert(original.commit.sequence, copy.storage.name.clone());
+            for pair in contents.awaited_rewrites(&marked, &|snapshot| ledger.corrected_time(snapshot.at)) {
+                let sequence = pair.original.record.commit.sequence;
+                if due.snapshots.remove(&sequence) {
+                    due.awaiting_copy.insert(sequence, copy.storage.name.clone());
                 }
             }
         }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use actors_net::listings::purged_snapshots;
-use control::snapshots::{FallbackOriginal, fallback_originals, originals_of_rewrites};
+use control::snapshots::{self, MarkedSnapshot, SnapshotsToRelist};
 use env::ObjectStore;
 use protocol::{
     failure::Failure,
@@ -34,8 +34,8 @@ pub async fn match_location(
     for domain in domains {
         purged_ids.extend(purged_snapshots(store, domain).await.map_err(storage_failure)?.unwrap_or_default());
     }
-    relist_originals(repository, &commits, &purged_ids, items);
-    let absent = forget_absent_snapshots(repository, &commits, &purged_ids, items);
+    relist_stand_ins(repository, &commits, &purged_ids, items);
+    let absent = forget_absent_snapshots(repository, &commits, items);
     for domain in domains.iter().copied() {
         let segments = list_object_names(store, &format!("domain/{domain}/index")).await?;
         let indexed = indexed_segments(items, (repository, domain));
@@ -72,77 +72,55 @@ fn position_of(snapshot: &SnapshotRecord) -> SnapshotPosition {
 }
 
 /// The snapshots among some items, with their dispositions.
-struct RecoveredSnapshots<'a> {
-    records: Vec<&'a SnapshotRecord>,
-    dispositions: BTreeMap<SnapshotPosition, Disposition>,
-}
-
-impl<'a> RecoveredSnapshots<'a> {
-    fn of(items: &'a [Item]) -> Self {
-        let mut snapshots = Self { records: Vec::new(), dispositions: BTreeMap::new() };
-        for item in items {
-            match item {
-                Item::Snapshot(snapshot) => snapshots.records.push(snapshot),
-                Item::Disposition { client, repository, sequence, disposition } => {
-                    snapshots.dispositions.insert((*client, *repository, *sequence), *disposition);
-                }
-                _ => {}
+fn marked_snapshots(items: &[Item]) -> Vec<MarkedSnapshot<'_>> {
+    let mut records = Vec::new();
+    let mut dispositions = BTreeMap::new();
+    for item in items {
+        match item {
+            Item::Snapshot(snapshot) => records.push(snapshot),
+            Item::Disposition { client, repository, sequence, disposition } => {
+                dispositions.insert((*client, *repository, *sequence), *disposition);
             }
+            _ => {}
         }
-        snapshots
     }
-
-    fn is_listed(&self, snapshot: &SnapshotRecord) -> bool {
-        self.dispositions.get(&position_of(snapshot)).and_then(Disposition::forgotten).is_none()
-    }
+    let marked = |record| MarkedSnapshot { record, disposition: dispositions.get(&position_of(record)).copied() };
+    records.into_iter().map(marked).collect()
 }
 
 /// The number of snapshots that the new ledger will list. Absent and purged snapshots are forgotten, and do not count.
 pub(super) fn count_listed(items: &[Item]) -> usize {
-    let snapshots = RecoveredSnapshots::of(items);
-    snapshots.records.iter().filter(|snapshot| snapshots.is_listed(snapshot)).count()
+    marked_snapshots(items).into_iter().filter(MarkedSnapshot::is_listed).count()
 }
 
 /// The snapshots that the new ledger will list although a rewrite has removed files from them.
 pub(super) fn listed_originals(items: &[Item]) -> Vec<SnapshotRecord> {
-    let snapshots = RecoveredSnapshots::of(items);
-    let originals = originals_of_rewrites(&snapshots.records);
-    let original_of = |replacement: &&SnapshotRecord| {
-        let original = *originals.get(&replacement.id)?;
-        // Two listed imports with one time may both come from another program.
-        let is_rewrite =
-            original.original_time().is_none() || replacement.replaces().is_some() || !snapshots.is_listed(replacement);
-        is_rewrite.then_some(original)
-    };
-    let listed = snapshots.records.iter().filter_map(original_of).filter(|original| snapshots.is_listed(original));
-    let by_position: BTreeMap<SnapshotPosition, &SnapshotRecord> =
-        listed.map(|snapshot| (position_of(snapshot), snapshot)).collect();
-    by_position.into_values().cloned().collect()
+    snapshots::listed_originals(&marked_snapshots(items))
 }
 
-/// Lists the originals again whose replacements the location lacks, even if they were purged (I27). Each gets the pin of
-/// its replacement.
-fn relist_originals(
+/// Lists the snapshots again that must stand in for those which the location lacks. It has a snapshot if it has the
+/// commit, and its own prune records do not name it.
+fn relist_stand_ins(
     repository: RepositoryId,
     commits: &BTreeSet<ObjectName>,
     purged_ids: &BTreeSet<SnapshotId>,
     items: &mut Vec<Item>,
 ) {
-    let mut snapshots = RecoveredSnapshots::of(items);
-    snapshots.records.retain(|snapshot| snapshot.repository == repository);
-    let is_listed = |snapshot: &SnapshotRecord| snapshots.is_listed(snapshot);
-    let is_stored =
-        |snapshot: &SnapshotRecord| commits.contains(&snapshot.commit.object) && !purged_ids.contains(&snapshot.id);
-    let mut revived = BTreeMap::new();
-    for FallbackOriginal { original, replacement } in fallback_originals(&snapshots.records, &is_listed, &is_stored) {
-        revived.insert(position_of(original), snapshots.dispositions.get(&position_of(replacement)).copied());
-    }
+    let mut history = marked_snapshots(items);
+    history.retain(|snapshot| snapshot.record.repository == repository);
+    let is_stored = |snapshot: &MarkedSnapshot<'_>| {
+        commits.contains(&snapshot.record.commit.object) && !purged_ids.contains(&snapshot.record.id)
+    };
+    let SnapshotsToRelist { rewritten, expired } = SnapshotsToRelist::find(&history, &is_stored);
+    let mut pins: BTreeMap<SnapshotPosition, Option<Disposition>> =
+        expired.iter().map(|snapshot| (position_of(snapshot.record), None)).collect();
+    pins.extend(rewritten.iter().map(|pair| (position_of(pair.original.record), pair.replacement.disposition)));
 
     items.retain_mut(|item| {
         let Item::Disposition { client, repository, sequence, disposition } = item else { return true };
-        match revived.get(&(*client, *repository, *sequence)) {
+        match pins.get(&(*client, *repository, *sequence)) {
             Some(Some(pin)) => *disposition = *pin,
-            // The replacement has no pin, and a snapshot without a disposition is listed.
+            // A snapshot without a disposition is listed.
             Some(None) => return false,
             None => {}
         }
@@ -160,61 +138,36 @@ fn indexed_segments(items: &[Item], scope: (RepositoryId, DomainId)) -> BTreeSet
     items.iter().filter_map(segment).collect()
 }
 
-/// Forgets the snapshots whose commits are absent, and returns those of them that were listed.
-///
-/// Older snapshots expired because of those, and may be all that an old disk has. They are listed again, unless the
-/// location's own prune records name them.
+/// Forgets the unpurged snapshots whose commits are absent, and returns those of them that were listed.
 fn forget_absent_snapshots(
     repository: RepositoryId,
     commits: &BTreeSet<ObjectName>,
-    purged_ids: &BTreeSet<SnapshotId>,
     items: &mut Vec<Item>,
 ) -> Vec<SnapshotRecord> {
-    let position = |snapshot: &SnapshotRecord| (snapshot.client, snapshot.commit.sequence);
-    let mut absent = Vec::new();
-    let mut restorable = BTreeSet::new();
-    let mut forgotten = BTreeSet::new();
-    let mut purged = BTreeSet::new();
-    for item in items.iter() {
-        match item {
-            Item::Snapshot(snapshot) if snapshot.repository == repository => {
-                if !commits.contains(&snapshot.commit.object) {
-                    absent.push(snapshot.clone());
-                } else if !purged_ids.contains(&snapshot.id) {
-                    restorable.insert(position(snapshot));
-                }
+    let mut were_listed = Vec::new();
+    let mut absent = BTreeMap::new();
+    for snapshot in marked_snapshots(items) {
+        let record = snapshot.record;
+        let is_absent = record.repository == repository && !commits.contains(&record.commit.object);
+        if is_absent && snapshot.purged_at().is_none() {
+            absent.insert(position_of(record), record.at);
+            if snapshot.is_listed() {
+                were_listed.push(record.clone());
             }
-            Item::Disposition { client, repository: stored_in, sequence, disposition } if *stored_in == repository => {
-                if disposition.forgotten().is_some() {
-                    forgotten.insert((*client, *sequence));
-                }
-                if disposition.is_purged() {
-                    purged.insert((*client, *sequence));
-                }
-            }
-            _ => {}
         }
     }
-    absent.retain(|snapshot| !purged.contains(&position(snapshot)));
-    let absent_positions: BTreeSet<(ClientId, u64)> = absent.iter().map(position).collect();
-    let lagging_clients: BTreeSet<ClientId> =
-        absent_positions.difference(&forgotten).map(|(client, _)| *client).collect();
+
     items.retain(|item| match item {
-        Item::Disposition { client, repository: stored_in, sequence, disposition } if *stored_in == repository => {
-            let is_expired =
-                disposition.forgotten().is_some_and(|details| matches!(details.by, ForgottenBy::Policy(_)));
-            let is_listed_again =
-                is_expired && lagging_clients.contains(client) && restorable.contains(&(*client, *sequence));
-            !is_listed_again && !absent_positions.contains(&(*client, *sequence))
+        Item::Disposition { client, repository, sequence, .. } => {
+            !absent.contains_key(&(*client, *repository, *sequence))
         }
         _ => true,
     });
-    items.extend(absent.iter().map(|snapshot| {
-        let disposition = Disposition::Forgotten(Forgotten { at: snapshot.at, by: ForgottenBy::Rebuild, purged: None });
-        Item::Disposition { client: snapshot.client, repository, sequence: snapshot.commit.sequence, disposition }
-    }));
-    absent.retain(|snapshot| !forgotten.contains(&position(snapshot)));
-    absent
+    for ((client, repository, sequence), at) in absent {
+        let disposition = Disposition::Forgotten(Forgotten { at, by: ForgottenBy::Rebuild, purged: None });
+        items.push(Item::Disposition { client, repository, sequence, disposition });
+    }
+    were_listed
 }
 
 #[cfg(test)]
@@ -266,15 +219,15 @@ mod tests {
         {
             let commits = records[..copied].iter().map(|record| record.commit.object).collect();
             let mut items = all.clone();
-            relist_originals(REPOSITORY, &commits, &BTreeSet::new(), &mut items);
-            forget_absent_snapshots(REPOSITORY, &commits, &BTreeSet::new(), &mut items);
+            relist_stand_ins(REPOSITORY, &commits, &BTreeSet::new(), &mut items);
+            forget_absent_snapshots(REPOSITORY, &commits, &mut items);
 
             let sequence = |record: &SnapshotRecord| record.commit.sequence;
-            let snapshots = RecoveredSnapshots::of(&items);
-            let found: Vec<u64> = records.iter().filter(|it| snapshots.is_listed(it)).map(sequence).collect();
+            let snapshots = marked_snapshots(&items);
+            let found: Vec<u64> = snapshots.iter().filter(|it| it.is_listed()).map(|it| sequence(it.record)).collect();
             assert_eq!(found, listed, "the copy has {copied} commits");
-            let pins = snapshots.dispositions.iter().filter(|(_, it)| **it == Disposition::Pinned);
-            let pinned_days: Vec<_> = pins.map(|((.., number), _)| records[*number as usize - 1].taken_at()).collect();
+            let pins = snapshots.iter().filter(|it| it.disposition == Some(Disposition::Pinned));
+            let pinned_days: Vec<_> = pins.map(|it| it.record.taken_at()).collect();
             assert_eq!(pinned_days, [day(2)]);
             assert_eq!(listed_originals(&items).iter().map(sequence).collect::<Vec<_>>(), with_erased_file);
         }
@@ -298,11 +251,15 @@ mod tests {
         let through = |last: u8| (1..=last).map(|number| snapshot(number).commit.object).collect::<BTreeSet<_>>();
         let recorded = BTreeSet::from([snapshot(1).id]);
         let before = items.clone();
+        let match_through = |last: u8, items: &mut Vec<Item>| {
+            relist_stand_ins(REPOSITORY, &through(last), &recorded, items);
+            forget_absent_snapshots(REPOSITORY, &through(last), items)
+        };
 
-        assert!(forget_absent_snapshots(REPOSITORY, &through(5), &recorded, &mut items).is_empty());
+        assert!(match_through(5, &mut items).is_empty());
         assert_eq!(items, before, "a complete copy changes nothing");
         assert_eq!(count_listed(&items), 1, "only the pinned snapshot is listed");
-        assert_eq!(forget_absent_snapshots(REPOSITORY, &through(3), &recorded, &mut items), [snapshot(5)]);
+        assert_eq!(match_through(3, &mut items), [snapshot(5)]);
         let lost = forgotten(ForgottenBy::Rebuild, None);
         assert_eq!(
             items[5..],

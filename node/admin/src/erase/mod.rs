@@ -11,8 +11,7 @@ mod tests;
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
-use actors_operator::UncopiedRewrite;
-use control::retention::is_expired;
+use control::{copies::CopyContents, retention::is_expired, snapshots::MarkedSnapshot};
 use node_host::human;
 use node_session::{command, error::CliError, session::OperatorSession, terminal::output::CommandOutput};
 use protocol::{
@@ -270,7 +269,7 @@ impl<'a> ErasurePlan<'a> {
         }
     }
 
-    /// Runs a round of each copy that has an original and lacks its replacement. Returns those whose round has failed.
+    /// Runs a round of each copy that may have an original and lack its replacement. Returns those whose round has failed.
     async fn update_copies(
         &self,
         eraser: &StorageEraser<'_>,
@@ -278,15 +277,19 @@ impl<'a> ErasurePlan<'a> {
     ) -> Result<Vec<UnerasedLocation>, CliError> {
         let repository = self.storage.repository;
         let original_ids = self.originals.ids();
+        let history: Vec<MarkedSnapshot<'_>> = review.snapshots.items.iter().map(MarkedSnapshot::from).collect();
         let mut lagging = Vec::new();
         for copy in self.storage.copies().iter().filter(|copy| !self.skips_copy(copy)) {
             let state = self.session.operator.location_state(repository, copy.slot).await?;
-            let uncopied = UncopiedRewrite::find(review, repository, &state);
-            let lacks_replacement = uncopied.iter().any(|rewrite| original_ids.contains(&rewrite.original.id));
+            let uncopied = CopyContents::of(&state).awaited_rewrites(&history, &|snapshot| snapshot.at);
+            let lacks_replacement = uncopied.iter().any(|pair| original_ids.contains(&pair.original.record.id));
             if lacks_replacement && let Err(error) = eraser.update_copy(copy).await {
                 let mut remainder = UnerasedLocation::after_failure(copy, &error);
                 let quoted_name = node_host::text::shell_word(&copy.storage.name);
-                remainder.reason += &format!(" To go on without it, add --without-copy {quoted_name}.");
+                remainder.reason += &format!(
+                    " Only if the erasure cannot wait, add --without-copy {quoted_name}. That copy then keeps the data, \
+                     and cannot restore the rewritten snapshots until its next round."
+                );
                 lagging.push(remainder);
             }
         }

@@ -89,6 +89,8 @@ struct StorageAddReport<'a> {
     repository: String,
     warnings: Vec<String>,
     checks: Vec<ProbeResultJson>,
+    /// After --refill, the listed snapshots that have files which a rewrite has removed.
+    unerased: Vec<String>,
 }
 
 /// The keys in the preview of `--start-over`.
@@ -117,6 +119,7 @@ pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliE
         repository: storage.repository.to_string(),
         warnings: risk_warnings(&findings).collect(),
         checks: findings.iter().map(ProbeResultJson::new).collect(),
+        unerased: unerased.iter().map(|snapshot| snapshot.id.to_string()).collect(),
     };
     output.result_with_advice(report, || result_text(&args, &storage, is_known));
     for danger in risk_warnings(&findings) {

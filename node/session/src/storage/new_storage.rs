@@ -41,7 +41,7 @@ pub struct AddedStorage {
     pub is_renewal: bool,
     /// The results of the probe.
     pub findings: Vec<ProbeResult>,
-    /// The originals that a refill lists again, because no copy has their replacements.
+    /// After a refill, the listed snapshots that have files which a rewrite has removed.
     pub unerased: Vec<SnapshotRecord>,
 }
 
@@ -114,11 +114,30 @@ impl NewStorage {
         check_consistency(&findings)?;
 
         let mut unerased = Vec::new();
-        if self.refill {
-            unerased = session.operator.prepare_refill(&self.storage, &self.credential).await?;
+        if let Some(existing) = existing.filter(|_| self.refill) {
+            self.prepare_refill(session, existing).await?;
+            // The ledger answers, so that a refill which is repeated after an interruption warns too.
+            unerased = session.operator.listed_originals(existing.repository).await?;
         }
         let storage = session.operator.add_storage(self.storage, &self.credential, expect).await?;
         Ok(AddedStorage { storage, is_renewal: existing.is_some(), findings, unerased })
+    }
+
+    /// Lists the snapshots that must stand in if the new primary is empty. That happens before its marker is written.
+    async fn prepare_refill(&self, session: &OperatorSession, existing: &Storage) -> Result<(), CliError> {
+        if !session.operator.is_unmarked(&self.storage, &self.credential).await? {
+            return Ok(());
+        }
+        // A mistyped prefix is empty too, and would take the place of a primary that has all backups.
+        if !existing.has_same_address(&self.storage) && is_reachable(session, existing).await? {
+            let (name, old_url, new_url) = (&existing.name, existing.url(), self.storage.url());
+            let message = format!("{new_url} is empty, and the storage {name:?} is still readable at {old_url}");
+            return Err(CliError::invalid(message).hint(format!(
+                "Nothing was changed. Check the address. To move the storage, add the new location with {}, and promote it.",
+                command!("nuthatch storage copy add")
+            )));
+        }
+        Ok(session.operator.relist_for_copies(existing.repository, &existing.copies()).await?)
     }
 
     /// Takes over the identity and the settings of the storage that is updated.

@@ -144,7 +144,7 @@ fn copy_is_promoted(director: &mut Director<'_>, member: Member) -> anyhow::Resu
     director.set_outage(MAIN, Some(Outage::Offline));
     director.set_outage(OFFSITE, None);
     director.promote(OFFSITE)?;
-    check_survivor(director, member, &originals, &pairs)?;
+    check_survivor(director, member, &originals, &pairs, true)?;
     director.conclude_with_remains(OFFSITE)
 }
 
@@ -172,7 +172,7 @@ fn rebuild_without(
         director.stage.world.strike(Fault::DiskWipe(node));
     }
     director.rebuild_from(survivor)?;
-    check_survivor(director, member, &originals, &pairs)?;
+    check_survivor(director, member, &originals, &pairs, survivor == MAIN)?;
     director.conclude_with_remains(survivor)
 }
 
@@ -216,12 +216,14 @@ fn erase_in_part(
     Ok((originals, pairs))
 }
 
-/// I27: each original or its replacement restores through the cluster, also after a prune.
+/// I27: each original or its replacement restores through the cluster, also after a prune. The originals wait for a
+/// copy whose contents are unknown since a rebuild or a promotion.
 fn check_survivor(
     director: &mut Director<'_>,
     member: Member,
     originals: &Originals,
     pairs: &[(SnapshotId, SnapshotId)],
+    has_unknown_copy: bool,
 ) -> anyhow::Result<()> {
     director.await_pruning(is_idle)?;
     let listed = director.listed(member)?;
@@ -236,7 +238,8 @@ fn check_survivor(
     let kept = Vec::from_iter(restorable.iter().copied());
     director.forget_except(member, &kept)?;
     let problem = director.try_prune(PruneOptions { ignore_unknown: true, ..THOROUGH })?;
-    ensure!(problem.is_none(), "I14: a prune has stopped: {problem:?}");
+    let awaits_copy = |problem: &String| has_unknown_copy && problem.contains("has its replacement");
+    ensure!(problem.as_ref().is_none_or(awaits_copy), "I14: a prune has stopped: {problem:?}");
     originals.check_versions(director, &restorable)?;
     let contents = director.fresh::<1>();
     director.back_up(member, &contents).map(drop)

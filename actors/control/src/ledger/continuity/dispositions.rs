@@ -29,6 +29,8 @@ struct SignedActions {
     by_snapshot: BTreeMap<SnapshotId, Vec<DispositionAction>>,
     /// The originals with their replacements.
     links: BTreeSet<(SnapshotId, SnapshotId)>,
+    /// The snapshots whose purge was undone.
+    unpurged: BTreeSet<SnapshotId>,
 }
 
 impl SignedActions {
@@ -84,6 +86,9 @@ impl Ledger {
             for snapshot in &statement.snapshots {
                 actions.by_snapshot.entry(*snapshot).or_default().push(statement.action);
             }
+            if statement.undoes_purges() {
+                actions.unpurged.extend(&statement.snapshots);
+            }
             for (original, replacement) in statement.replacements() {
                 actions.by_snapshot.entry(original).or_default().push(DispositionAction::Unpin);
                 actions.links.insert((original, replacement));
@@ -106,6 +111,7 @@ impl Ledger {
 
         let is_owner = person.key == signed.author && person.role == Some(Role::Owner(statement.client));
         let needs_admin = statement.has_replacements()
+            || statement.undoes_purges()
             || matches!(statement.action, DispositionAction::ForgetNow | DispositionAction::Unpin);
         is_owner && !needs_admin && self.may_have_been_admin(earlier, record.author())
     }
@@ -153,6 +159,7 @@ impl SnapshotChain {
         let newest = self.newest_committed_by_series();
         self.snapshots.iter().all(|(sequence, snapshot)| {
             let was = before.and_then(|before| before.dispositions.get(sequence));
+            let was = was.filter(|was| !(was.is_purged() && actions.unpurged.contains(&snapshot.id)));
             let now = self.dispositions.get(sequence);
             is_change_explained(was, now, actions.for_snapshot(&snapshot.id), self.may_have_expired(*sequence, &newest))
         })

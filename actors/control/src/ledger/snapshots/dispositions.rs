@@ -1,8 +1,9 @@
 //! Dispositions of snapshots: forgetting, undeleting, pinning, expiry and purging. Level 5.
 //!
 //! Invariant: a forgotten snapshot is hidden from lists, health, attestation and the choice of a parent, and its data
-//! is kept until it is purged. A purge is final. Only a signed statement of an admin or owner forgets a snapshot that
-//! no later complete one of its series follows, and the ledger keeps every such statement.
+//! is kept until it is purged. Only an admin undoes a purge, for a copy that has missed it. Only a signed statement of
+//! an admin or owner forgets a snapshot that no later complete one of its series follows, and the ledger keeps every such
+//! statement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,10 @@ use protocol::{
 use serde::{Deserialize, Serialize};
 
 use super::lease::SnapshotChain;
-use crate::ledger::{ClientState, Ledger, decode_failure, time::ClusterClock};
+use crate::{
+    ledger::{ClientState, Ledger, decode_failure, time::ClusterClock},
+    snapshots::MarkedSnapshot,
+};
 
 /// A statement that was applied, with the record that gave its author the owner role.
 pub(in crate::ledger) type AppliedStatement = (Signed, Option<SignedRecord>);
@@ -190,6 +194,10 @@ impl Ledger {
         if statement.has_replacements() {
             self.check_may_replace(action, is_admin)?;
         }
+        let undoes_purges = statement.undoes_purges();
+        if undoes_purges {
+            self.check_may_undo_purges(action, is_admin)?;
+        }
 
         let at = self.cluster_time();
         let client_state = self.enrolled_client_mut(&client)?;
@@ -213,8 +221,9 @@ impl Ledger {
                 }
                 let mut current = chain.dispositions.get(sequence).copied();
                 let is_replaced = links.iter().any(|link| (link.repository, link.original) == (*repository, *sequence));
-                if is_replaced && current == Some(Disposition::Pinned) {
-                    // The replacement gets the pin.
+                // The replacement gets the pin.
+                let loses_pin = is_replaced && current == Some(Disposition::Pinned);
+                if loses_pin || undoes_purges {
                     current = None;
                 }
                 let disposition = disposition_after(&snapshot.id, current, action, is_admin, at)?;
@@ -254,6 +263,19 @@ impl Ledger {
             Err(Failure::denied("only an admin may let one snapshot take the place of another"))
         } else if action != DispositionAction::Forget {
             Err(Failure::invalid("only a statement that forgets snapshots can name their replacements"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Refuses a statement that undoes purges if an older orchestrator would refuse it, or if it is not an admin's.
+    fn check_may_undo_purges(&self, action: DispositionAction, is_admin: bool) -> Result<(), Failure> {
+        if self.cluster_version() < cluster_version::RELISTING {
+            Err(Failure::invalid("listing purged snapshots again needs nuthatch 0.8.0 on every orchestrator"))
+        } else if !is_admin {
+            Err(Failure::denied("only an admin may list purged snapshots again"))
+        } else if action != DispositionAction::Undelete {
+            Err(Failure::invalid("only a statement that undeletes snapshots can undo their purge"))
         } else {
             Ok(())
         }
@@ -376,6 +398,12 @@ impl Ledger {
     pub fn disposition_of(&self, snapshot: &SnapshotRecord) -> Option<Disposition> {
         let chain = self.clients.get(&snapshot.client)?.chains.get(&snapshot.repository)?;
         chain.dispositions.get(&snapshot.commit.sequence).copied()
+    }
+
+    /// A client's snapshots in one repository with their dispositions, newest first.
+    pub fn marked_history<'a>(&'a self, client: &ClientId, repository: &RepositoryId) -> Vec<MarkedSnapshot<'a>> {
+        let marked = |record| MarkedSnapshot { record, disposition: self.disposition_of(record) };
+        self.history_in(client, repository).map(marked).collect()
     }
 
     /// Whether a snapshot is hidden.

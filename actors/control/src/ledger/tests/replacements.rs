@@ -241,6 +241,16 @@ fn a_link_needs_the_cluster_version() {
 }
 
 #[test]
+fn undoing_a_purge_needs_the_cluster_version() {
+    let mut ledger = enrolled(1);
+    raise_to(&mut ledger, cluster_version::RELISTING - 1);
+    let mut machine = Machine { ledger, ..Machine::new() };
+    let mut statement = machine.statement(DispositionAction::Undelete, &[]);
+    statement.set_undoes_purges();
+    assert_eq!(code(machine.sign(ADMINS[0], &statement)), Code::Invalid);
+}
+
+#[test]
 fn a_voter_refuses_a_link_that_no_admin_has_signed() {
     let (mut machine, [(first, _), _]) = rewritten();
     machine.mark(DispositionAction::Forget, &[first]);
@@ -311,7 +321,7 @@ fn an_original_is_not_purged_while_a_copy_has_it_and_lacks_its_replacement() {
                 DuePurges::of((&machine.records, &machine.ledger), &client(0), &repository(1), now).snapshots,
             )
         };
-        assert_eq!(due(&machine), [1, 2], "the copy is empty");
+        assert_eq!(due(&machine), [0; 0], "the contents of the copy are unknown");
         finish_round(&mut machine, UnixMillis(DAY * 3 / 2));
         assert_eq!(due(&machine), [2], "it has only the first");
         finish_round(&mut machine, UnixMillis(DAY * 5 / 2));

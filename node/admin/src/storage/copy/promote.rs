@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use actors_operator::UncopiedRewrite;
 use control::copies::{CopyContents, Restorability};
 use node_host::human;
 use node_session::{
@@ -94,11 +93,15 @@ async fn promote(session: &OperatorSession, args: &CopyPromoteArgs, output: Comm
     let old_primary = &primary.storage.name;
     let mut not_copied = uncopied_snapshots(session, &storage, &state).await?;
     let mut unerased = Vec::new();
+    let mut expired = 0;
     if !runs_round {
-        for rewrite in uncopied_rewrites(session, &storage, &state).await? {
-            let replacement = rewrite.replacement.to_string();
-            not_copied.retain(|snapshot| snapshot.snapshot != replacement);
-            unerased.push(rewrite.original);
+        for plan in session.operator.plan_relisting(storage.repository, std::slice::from_ref(&copy)).await? {
+            expired += plan.expired.len() as u64;
+            for (original, replacement) in plan.rewritten {
+                let replacement = replacement.to_string();
+                not_copied.retain(|snapshot| snapshot.snapshot != replacement);
+                unerased.push(original);
+            }
         }
     }
     let mut would = describe_steps(&not_copied, runs_round, &url, old_primary);
@@ -107,6 +110,9 @@ async fn promote(session: &OperatorSession, args: &CopyPromoteArgs, output: Comm
         would.push(format!(
             "list {originals} with erased files again, in place of the replacements that the copy lacks"
         ));
+    }
+    if expired > 0 {
+        would.push(format!("list {} again, which the copy still has", human::counted(expired, "expired snapshot")));
     }
     warn_of_drawbacks(name, &copy, output);
     let mut report = CopyPromoteReport {
@@ -256,20 +262,6 @@ async fn uncopied_snapshots(
         }
     }
     Ok(uncopied)
-}
-
-/// The rewritten snapshots in this storage of which the copy with this state has only the originals.
-async fn uncopied_rewrites(
-    session: &OperatorSession,
-    storage: &Storage,
-    state: &LocationState,
-) -> Result<Vec<UncopiedRewrite>, CliError> {
-    let mut rewrites = Vec::new();
-    for client in session.operator.clients().await? {
-        let review = session.operator.review_snapshots(client.enrollment.client, None).await?;
-        rewrites.extend(UncopiedRewrite::find(&review, storage.repository, state));
-    }
-    Ok(rewrites)
 }
 
 fn describe_snapshots(snapshots: &[UncopiedSnapshotJson]) -> String {

@@ -40,9 +40,12 @@ fn an_original_stands_in_after_a_refill_of_a_lost_primary() {
     assert_ne!(listed(&sites)[0]["id"], original, "a primary that is not lost keeps the replacement");
 
     fs::rename(sites.fleet.path("storage/objects/buckets/bucket/fleet"), sites.fleet.path("lost")).unwrap();
-    let refilled = sites.fleet.add_storage("main", &["--refill"]);
-    refilled.well();
-    assert!(format!("{refilled:?}").contains("are back"), "{refilled:?}");
+    // The second is the repetition after an interruption.
+    for _ in 0..2 {
+        let refilled = sites.fleet.add_storage("main", &["--refill"]);
+        assert_eq!(refilled.well()["unerased"][0], original);
+        assert!(format!("{refilled:?}").contains("are back"), "{refilled:?}");
+    }
     sites.far = Node::start(&sites.fleet.path("far.toml"), &["serving "]);
     sites.copy("run far").well();
     sites.far.kill();
@@ -72,6 +75,53 @@ fn an_original_waits_for_the_copy_and_stands_in_after_a_promotion() {
     );
     // The replacement that the copy lacks stops no prune, so the erasure can be repeated.
     assert_eq!(prune_after_promotion(&sites)["snapshots_purged"], 1);
+}
+
+#[test]
+#[ignore = "variation"]
+fn a_refill_with_a_mistyped_prefix_leaves_a_readable_primary_alone() {
+    let mut sites = Sites::new();
+    let (_, original) = rewrite_after_the_last_round(&mut sites);
+    let fleet = &sites.fleet;
+    let credential = fleet.file("far/objects/access/credentials");
+    let refill = format!("storage add main --refill --endpoint {}/nuthatch/typo", sites.far.said[0]);
+    admin(fleet, &format!("{refill} --credentials-file {credential}")).fails(1, "invalid", &["still readable"]);
+    assert_ne!(fleet.client("a", &["snapshot", "list"]).well()["snapshots"][0]["id"], original);
+}
+
+#[test]
+#[ignore = "variation"]
+fn a_purged_original_stands_in_after_the_promotion_of_a_copy_that_an_erasure_left_out() {
+    let mut sites = Sites::new();
+    let secret = sites.fleet.file("source/secret");
+    let forgotten = sites.back_up(1);
+    put(secret.as_ref(), "hunter2");
+    let original = sites.fleet.back_up("a").well()["snapshot"].clone();
+    sites.fill_copy();
+    sites.far.kill();
+
+    let fleet = &sites.fleet;
+    admin(fleet, &format!("snapshot forget --client a {} --now --yes", forgotten.as_str().unwrap())).well();
+    fs::remove_file(&secret).unwrap();
+    let rewritten = fleet.client("a", &["snapshot", "rewrite", "--remove", &secret, "--yes"]).well();
+    let erase = rewritten["erase_command"].as_str().unwrap().strip_prefix("nuthatch ").unwrap();
+    assert_eq!(admin(fleet, &format!("{erase} --now --yes --without-copy far")).code, 3);
+
+    sites.fleet.storage.kill();
+    sites.far = Node::start(&sites.fleet.path("far.toml"), &["serving "]);
+    assert_eq!(sites.copy("promote far --force --yes").well()["unerased"][0], original);
+    sites.copy("remove main --yes").well();
+    let fleet = &sites.fleet;
+    // The original lacks data until the leader has indexed the pruned packs again.
+    let list = || fleet.client("a", &["snapshot", "list"]).json()["snapshots"].clone();
+    let listed = eventually(list, |listed| listed[0]["state"] == "present");
+    assert!(listed[0]["id"] == original && listed[1].is_null(), "an admin has forgotten the first: {listed}");
+
+    // A backup ends the guard, so only its listing keeps the original from this prune.
+    sites.back_up(2);
+    prune_after_promotion(&sites);
+    let address = format!("{}:{secret}", original.as_str().unwrap());
+    assert_eq!(fleet.client_command("a", &["dump", &address]).output().unwrap().stdout, b"hunter2");
 }
 
 /// The report of a prune that has finished. It exits with 3 if the leader meanwhile lists what the promoted copy lacks.

@@ -77,6 +77,36 @@ fn original_waits_for_any_copy_that_may_have_it_and_lacks_its_replacement() {
 }
 
 #[test]
+fn original_waits_for_a_copy_that_is_not_known_to_have_its_replacement() {
+    let mut site = half_copied();
+    site.round(2);
+    assert!(site.awaited_copies().is_empty());
+
+    let objects = vec![ObjectPrefix::Pack(DOMAIN).object(object(site.snapshot(2).commit.lease, 9))];
+    site.copy_step(2, CopyStep::Corrupt { slot: 2, objects });
+    assert_eq!(site.awaited_copies(), [(1, "usb".to_owned())]);
+}
+
+#[test]
+fn only_an_admin_undoes_a_purge_and_a_voter_accepts_only_that() {
+    let mut site = Site::with_states("XX-");
+    let before = site.ledger.clone();
+    assert_eq!(code(site.mark(DispositionAction::Undelete, &[1])), Code::Invalid);
+    let mut statement = site.statement(DispositionAction::Undelete, &[1]);
+    statement.set_undoes_purges();
+    assert_eq!(code(site.sign(OWNER, &statement)), Code::Denied);
+    let forgetting = DispositionStatement { action: DispositionAction::Forget, ..statement.clone() };
+    assert_eq!(code(site.sign(ADMIN, &forgetting)), Code::Invalid);
+
+    site.sign(ADMIN, &statement).unwrap();
+    site.mark(DispositionAction::Unpin, &[1]).unwrap();
+    assert_eq!(site.states(), "-X-");
+    assert!(site.ledger.contradictions(&before).is_empty());
+    site.set_states("---");
+    assert!(!site.ledger.contradictions(&before).is_empty(), "no statement names the second");
+}
+
+#[test]
 fn original_stays_while_its_replacement_is_damaged_unless_an_admin_skips_its_grace_period() {
     for (states, damaged, expected) in
         [("A-", vec![], vec![1]), ("A-", vec![2], vec![]), ("N-", vec![2], vec![1]), ("AA", vec![2], vec![1, 2])]

@@ -58,6 +58,7 @@ struct Ending {
 fn play(action: Action, before: &Scene) -> Ending {
     let mut scene = before.clone();
     let named = action.take(&mut scene);
+    scene.update_reachable_copy();
     if !action.is_prune() {
         scene.apply_retention();
     }

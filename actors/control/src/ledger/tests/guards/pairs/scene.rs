@@ -199,6 +199,14 @@ impl Scene {
         self.in_copy.extend(&self.in_primary);
     }
 
+    /// Completes a round after a rewrite, a promotion or a rebuild, unless the state has the copy away.
+    pub fn update_reachable_copy(&mut self) {
+        let is_away = self.state.is_some_and(|state| state.has_lagging_copy() || state == State::UncopiedRewrite);
+        if !is_away && let Some(copy) = self.storage.copies().first() {
+            self.site.round(copy.slot);
+        }
+    }
+
     /// Promotes the copy as it is. The old primary is lost.
     pub fn promote(&mut self) {
         self.storage.promote(COPY_SLOT, UnixMillis(self.site.now().0 + 1)).unwrap();

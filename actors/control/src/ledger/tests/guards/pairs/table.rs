@@ -286,11 +286,11 @@ fn rebuild(state: State) -> Verdict {
     match state {
         Pin | Hold | Unmeasured | Import | OtherJob | RemovedJob | LastOfSeries | LongerRule | LegalHold
         | UnfinishedRecovery | RecentRecovery | DamagedSuccessor | ForgottenSuccessor | RunningBackup
-        | DamagedReplacement | RecentPromotion | PrunedBeforePromotion | JobPrunedBeforePromotion => Spared,
+        | UncopiedRewrite | DamagedReplacement | RecentPromotion | PrunedBeforePromotion
+        | JobPrunedBeforePromotion => Spared,
         LaggingCopy | RecentRebuild => Named,
         Share => Gap("a rebuild ends all shares, and does not say which snapshots then expire"),
         Clones => Gap("the new ledger knows no clones, so retention runs until they have reported again"),
-        UncopiedRewrite => Gap("the new ledger knows no round, so it takes the copy for empty and does not wait"),
         ObjectLock => LEDGER_ONLY,
     }
 }
