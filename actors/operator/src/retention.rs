@@ -4,6 +4,7 @@ use actors_net::listings::review_snapshots;
 use protocol::{
     failure::{Code, Failure},
     ids::{ClientId, LeaseId, RepositoryId, SeriesId, SnapshotId},
+    job::JobName,
     limits,
     record::{AcceptedImports, Payload, Record, ReleasedHolds, Storage, Subject},
     replicated::{Attest, DispositionAction, DispositionStatement, PruneAction, PruneStatement, cluster_version},
@@ -54,11 +55,13 @@ impl Operator {
         self.send_statements(statements).await
     }
 
-    /// Forgets snapshots, and declares that all other backups of the client are given up too. The list may be empty.
+    /// Forgets snapshots, and declares that all other backups of the client, or of one job, are given up too. The list
+    /// may be empty.
     #[env::boxed]
     pub async fn give_up_backups(
         &self,
         (client, review): (ClientId, &wire::SnapshotReview),
+        job: Option<&JobName>,
         action: DispositionAction,
         snapshots: &[SnapshotId],
     ) -> Result<(), Failure> {
@@ -66,7 +69,11 @@ impl Operator {
         let mut statements: Vec<_> =
             batches.map(|batch| self.next_statement((client, review), action, batch)).collect();
         let mut last = statements.pop().unwrap_or_else(|| self.next_statement((client, review), action, &[]));
-        last.set_gives_up_all(self.env.clock.now());
+        let now = self.env.clock.now();
+        match job {
+            Some(job) => last.set_gives_up_job(job.id(), now),
+            None => last.set_gives_up_all(now),
+        }
         statements.push(last);
         self.send_statements(statements).await
     }

@@ -142,7 +142,7 @@ pub enum Item {
         /// The summary.
         summary: SeriesSummary,
     },
-    /// A client whose retention is paused after a recovery, or whose recovery is unfinished. Cluster version 10.
+    /// A client whose retention pauses after the rebuild, because of a recovery, a share or clones. Cluster version 10.
     Recovered(ClientId),
 }
 

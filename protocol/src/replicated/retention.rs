@@ -9,6 +9,7 @@ use crate::{
     codec::{self, DecodeError, extensions::Extensions},
     crypto::sign::{self, Signed, Signer},
     ids::{ClientId, ClusterId, LeaseId, RepositoryId, SnapshotId},
+    job::JobId,
     limits,
     time::UnixMillis,
 };
@@ -113,6 +114,8 @@ impl DispositionStatement {
     const GIVES_UP_ALL: u32 = 2;
     /// The empty, critical extension that lets an undelete bring back purged snapshots. Cluster version 12.
     const UNDOES_PURGES: u32 = 3;
+    /// The extension with the time at which the signer gave up all backups of one job, and that job.
+    const GIVES_UP_JOB: u32 = 4;
 
     /// Whether it declares replacements, even an empty or unreadable list of them.
     pub fn has_replacements(&self) -> bool {
@@ -142,6 +145,18 @@ impl DispositionStatement {
     /// Records that the signer gives up all backups of the client, including those that are not listed.
     pub fn set_gives_up_all(&mut self, at: UnixMillis) {
         self.more.set(Self::GIVES_UP_ALL, &at);
+    }
+
+    /// The signer's time, if the statement belongs to a command that gave up all backups of this job or of its client.
+    pub fn gives_up_job_at(&self, job: Option<JobId>) -> Option<UnixMillis> {
+        let given_up: Option<(UnixMillis, Option<JobId>)> =
+            self.more.read(Self::WHAT, Self::GIVES_UP_JOB).ok().flatten();
+        given_up.filter(|(_, named)| *named == job).map(|(at, _)| at).or(self.gives_up_all_at())
+    }
+
+    /// Records that the signer gives up all backups of one job, including those that are not listed. None is `main`.
+    pub fn set_gives_up_job(&mut self, job: Option<JobId>, at: UnixMillis) {
+        self.more.set(Self::GIVES_UP_JOB, &(at, job));
     }
 
     /// Whether it also applies to purged snapshots.

@@ -26,7 +26,8 @@ pub fn begin(storage: &mut Storage, now: UnixMillis) -> Result<(), Failure> {
     storage.set_location(primary)
 }
 
-fn refill_began(settings: &LocationSettings) -> Option<UnixMillis> {
+/// The time of a primary's last refill.
+pub fn refill_began(settings: &LocationSettings) -> Option<UnixMillis> {
     settings.more.read("location", REFILLED_AT_EXTENSION).ok().flatten()
 }
 

@@ -1,7 +1,7 @@
 //! The limits that a storage's locations put on purging, beyond those of the ledger.
 //!
-//! A takeover is a rebuild of the cluster or the promotion of a copy. The primary may then lack the listed snapshots,
-//! and have only those that were given up in their favour.
+//! A takeover is a rebuild of the cluster, the promotion of a copy or a refill. The primary may then lack the listed
+//! snapshots, and have only those that were given up in their favour.
 //!
 //! Invariant: no prune takes a location's last version of a rewritten snapshot (I27), or a job's only restorable
 //! snapshots after a takeover (I28).
@@ -19,6 +19,7 @@ use protocol::{
 use crate::{
     Ledger, RecordSet,
     copies::{CopyContents, Restorability},
+    damage::refill::refill_began,
     snapshots::fallback_originals,
 };
 
@@ -84,10 +85,12 @@ impl Restorability {
     }
 }
 
-/// The complete snapshots of one job of a machine that has not backed up since a takeover. Only the storage can tell
+/// The complete snapshots of one job that has not backed up since a takeover. Only the storage can tell
 /// which of them it has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct InheritedSnapshots {
+    /// The job. None is `main`.
+    pub job: Option<JobId>,
     /// The listed ones without known damage, newest first.
     pub listed: Vec<SnapshotRecord>,
     /// Those that were given up before the takeover and whose data a prune would delete now, newest first.
@@ -104,8 +107,9 @@ impl InheritedSnapshots {
         now: UnixMillis,
     ) -> Vec<Self> {
         let Some(storage) = records.storage(repository) else { return Vec::new() };
-        let promoted_at = storage.primary().since;
-        let has_had_takeover = ledger.is_rebuilt() || promoted_at != UnixMillis(0);
+        let primary = storage.primary();
+        let replaced_at = primary.since.max(refill_began(&primary.settings).unwrap_or_default());
+        let has_had_takeover = ledger.is_rebuilt() || replaced_at != UnixMillis(0);
         if !has_had_takeover {
             return Vec::new();
         }
@@ -116,15 +120,20 @@ impl InheritedSnapshots {
                 Some(purge) => predates_rebuild(purge.incarnation),
                 None => forgotten.by != ForgottenBy::AdminNow && predates_rebuild(snapshot.commit.lease.incarnation),
             };
-            is_from_lost_ledger || ledger.corrected_time(forgotten.at) < promoted_at
+            is_from_lost_ledger || ledger.corrected_time(forgotten.at) < replaced_at
         };
 
         let damaged = ledger.incomplete_snapshots(client);
         let due = ledger.purgeable_snapshots(client, repository, now);
         // Each job's snapshots, and whether any of them was listed at the takeover.
         let mut by_job = BTreeMap::<Option<JobId>, (Self, bool)>::new();
+        let mut backed_up_jobs = BTreeSet::new();
         for snapshot in ledger.history_in(client, repository).filter(|snapshot| snapshot.commit.complete) {
-            let (inherited, was_any_listed) = by_job.entry(snapshot.commit.series.job()).or_default();
+            let job = snapshot.commit.series.job();
+            if backed_up_jobs.contains(&job) {
+                continue;
+            }
+            let (inherited, was_any_listed) = by_job.entry(job).or_default();
             let disposition = ledger.disposition_of(snapshot);
             match disposition.as_ref().and_then(|disposition| disposition.forgotten()) {
                 Some(forgotten) if is_inherited(snapshot, forgotten) => {
@@ -135,9 +144,9 @@ impl InheritedSnapshots {
                 }
                 None if !damaged.contains(&snapshot.id) => {
                     let is_new = !predates_rebuild(snapshot.commit.lease.incarnation)
-                        && ledger.corrected_time(snapshot.at) > promoted_at;
+                        && ledger.corrected_time(snapshot.at) > replaced_at;
                     if is_new {
-                        return Vec::new();
+                        backed_up_jobs.insert(job);
                     }
                     *was_any_listed = true;
                     inherited.listed.push(snapshot.clone());
@@ -147,9 +156,7 @@ impl InheritedSnapshots {
         }
         // If none was listed at the takeover, an admin had forgotten them all.
         by_job.retain(|_, (inherited, was_any_listed)| *was_any_listed && !inherited.given_up.is_empty());
-        if by_job.is_empty() || ledger.is_given_up_since(client, promoted_at) {
-            return Vec::new();
-        }
-        by_job.into_values().map(|(inherited, _)| inherited).collect()
+        by_job.retain(|job, _| !backed_up_jobs.contains(job) && !ledger.is_given_up_since(client, *job, replaced_at));
+        by_job.into_iter().map(|(job, (inherited, _))| Self { job, ..inherited }).collect()
     }
 }

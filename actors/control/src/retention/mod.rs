@@ -460,6 +460,10 @@ fn retention_pause_reason(ledger: &Ledger, client: &ClientId, now: UnixMillis) -
         return Some(format!("several machines back up as this client; run {} on one of them", Cure::Separate));
     }
     let until = ledger.recovered_at(client)?.plus_secs(limits::RECOVERY_HOLD_SECS);
-    (now < until)
-        .then(|| format!("this client was recovered or got new keys, so retention pauses until {}", until.utc()))
+    let cause = if ledger.is_rebuilt() {
+        "this client was recovered or got new keys, or the rebuild has ended its shares or lost track of its clones"
+    } else {
+        "this client was recovered or got new keys"
+    };
+    (now < until).then(|| format!("{cause}, so retention pauses until {}", until.utc()))
 }

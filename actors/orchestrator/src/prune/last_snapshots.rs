@@ -1,9 +1,10 @@
-//! Stops a run that would delete a machine's only restorable snapshots after a rebuild or a promotion (I28).
+//! Stops a run that would delete a job's only restorable snapshots after a rebuild, a promotion or a refill (I28).
 
-use control::{copies::commit_key, prune::InheritedSnapshots};
+use control::{RecordSet, copies::commit_key, policy::SelectedPolicies, prune::InheritedSnapshots};
 use protocol::{
     failure::Failure,
-    replicated::{ForgottenBy, SnapshotRecord},
+    job::{JobId, JobName},
+    replicated::{Enrollment, ForgottenBy, SnapshotRecord},
 };
 
 use super::records;
@@ -21,7 +22,8 @@ pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Fa
         let ledger = context.log.ledger().read();
         for member in ledger.enrollments().filter(|enrollment| enrollment.domain == store.domain) {
             for snapshots in InheritedSnapshots::of((&records, &ledger), &member.client, &store.repository, now) {
-                at_risk.push((records.client_name(member).to_owned(), snapshots));
+                let job = job_name(&records, member, snapshots.job);
+                at_risk.push((records.client_name(member).to_owned(), job, snapshots));
             }
         }
     }
@@ -29,9 +31,9 @@ pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Fa
         return Ok(());
     }
 
-    let given_up = at_risk.iter().flat_map(|(_, snapshots)| &snapshots.given_up);
+    let given_up = at_risk.iter().flat_map(|(_, _, snapshots)| &snapshots.given_up);
     let unrecorded = records::without_prune_record(store, given_up.map(|(snapshot, _)| snapshot.id).collect()).await?;
-    for (name, InheritedSnapshots { listed, mut given_up }) in at_risk {
+    for (name, job, InheritedSnapshots { listed, mut given_up, .. }) in at_risk {
         // A prune record says that the data is gone. One that only a rebuild has seen may be false.
         given_up.retain(|(snapshot, by)| unrecorded.contains(&snapshot.id) || *by == ForgottenBy::Rebuild);
         if given_up.is_empty() || first_stored(store, listed).await?.is_some() {
@@ -39,16 +41,27 @@ pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Fa
         }
         let given_up = given_up.into_iter().map(|(snapshot, _)| snapshot).collect();
         if let Some(snapshot) = first_stored(store, given_up).await? {
+            let subject = job.as_ref().map_or_else(|| "a removed job".into(), |job| format!("the job {job}"));
             return Err(Failure::invalid(format!(
-                "since the rebuild or promotion, a job of {name:?} has only forgotten snapshots in this storage, such \
-                 as {}. --from-storage restores them. Pruning continues when that machine has backed up again, or \
-                 after `nuthatch snapshot forget --client {} --all --yes` has given them up",
+                "since the rebuild, promotion or refill, {subject} of {name:?} has only forgotten snapshots in this \
+                 storage, such as {}. --from-storage restores them. Pruning continues when that job has backed up again, \
+                 or after `nuthatch snapshot forget --client {} --job {} --all --yes` has given them up",
                 snapshot.id.short(),
-                snapshot.client.short()
+                snapshot.client.short(),
+                job.as_ref().map_or("NAME", JobName::as_str)
             )));
         }
     }
     Ok(())
+}
+
+/// The name of a machine's job, unless its policy no longer has that job.
+fn job_name(records: &RecordSet, member: &Enrollment, job: Option<JobId>) -> Option<JobName> {
+    if job.is_none() {
+        return Some(JobName::main());
+    }
+    let jobs = SelectedPolicies::of(records, member).ok()?.layers().jobs();
+    jobs.into_iter().map(|known| known.name).find(|name| name.id() == job)
 }
 
 /// The first of these snapshots whose commit is in the storage.

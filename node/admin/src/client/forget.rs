@@ -85,9 +85,8 @@ impl ForgetPlan {
         let action = if request.skips_grace { DispositionAction::ForgetNow } else { DispositionAction::Forget };
         let ids: Vec<SnapshotId> = self.chosen.iter().map(|snapshot| snapshot.id).collect();
         let seen = (self.client.client, &self.review);
-        let is_whole_client = request.all && request.job.is_none();
-        if is_whole_client {
-            session.operator.give_up_backups(seen, action, &ids).await?;
+        if request.all {
+            session.operator.give_up_backups(seen, request.job, action, &ids).await?;
         } else {
             session.operator.change_dispositions(seen, action, &ids).await?;
         }

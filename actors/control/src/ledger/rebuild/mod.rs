@@ -195,7 +195,7 @@ impl Ledger {
             }
             Item::Tenure(client, tenure) => self.load_tenure(client, tenure.clone()).ok_or_else(unknown)?,
             Item::Custody(client, custody) => self.enrolled_client_mut(client)?.custody = Some(*custody),
-            // Reports are not imported, so only the pause keeps the snapshots of a recovery until the next report.
+            // Reports, shares and clones are not imported, so only the pause keeps the snapshots that they have kept.
             Item::Recovered(client) => {
                 let now = self.cluster_time();
                 self.enrolled_client_mut(client)?.expiry_guards.recovered_at = Some(now);
@@ -233,13 +233,15 @@ impl Ledger {
         chain.ok_or_else(|| Failure::invalid("a floor or summary was imported before the snapshots of its client"))
     }
 
-    /// Whether a client's snapshots are still kept for a recovery, because the pause after it lasts or its last report
-    /// says that it is unfinished. The pause counts because new keys prompt a ledger backup, and a report does not.
-    fn may_be_recovering(&self, client: &ClientId) -> bool {
+    /// Whether a client's snapshots are kept by something that a rebuild loses: a recovery, an open share or its clones.
+    /// The pause after a recovery counts because new keys prompt a ledger backup, and a report does not.
+    fn needs_pause_after_rebuild(&self, client: &ClientId) -> bool {
+        let now = self.corrected_time(self.cluster_time());
         let pause_ends = self.recovered_at(client).map(|at| at.plus_secs(limits::RECOVERY_HOLD_SECS));
-        let is_paused = pause_ends.is_some_and(|end| self.corrected_time(self.cluster_time()) < end);
+        let is_paused = pause_ends.is_some_and(|end| now < end) || !self.active_clones(client).is_empty();
         let is_unfinished = self.last_report(client).is_some_and(|last| last.report.unfinished_recovery().is_some());
-        self.cluster_version() >= cluster_version::JOBS && (is_paused || is_unfinished)
+        let is_shared = !self.shared_snapshots(client, now).is_empty();
+        self.cluster_version() >= cluster_version::JOBS && (is_paused || is_unfinished || is_shared)
     }
 
     /// Exports the ledger for a rebuild. Omits tokens and shares, which become void, and exports open leases as closed.
@@ -256,7 +258,7 @@ impl Ledger {
         let enrollment = Item::Client { enrollment: client.enrollment.clone(), welcomed: client.is_welcomed, keepers };
         let tenures = client.key_history.iter().map(move |tenure| Item::Tenure(id, tenure.clone()));
         let custody = client.custody.map(|custody| Item::Custody(id, custody));
-        let recovered = self.may_be_recovering(&id).then_some(Item::Recovered(id));
+        let recovered = self.needs_pause_after_rebuild(&id).then_some(Item::Recovered(id));
         let chains = client.chains.iter().flat_map(move |(repository, chain)| chain.export_items(id, *repository));
         std::iter::once(enrollment).chain(tenures).chain(custody).chain(recovered).chain(chains)
     }

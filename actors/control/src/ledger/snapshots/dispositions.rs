@@ -11,6 +11,7 @@ use protocol::{
     crypto::sign::Signed,
     failure::Failure,
     ids::{ClientId, LeaseId, PublicKey, RepositoryId, SeriesId, SnapshotId},
+    job::JobId,
     record::{Payload, Record, Role, SignedRecord},
     replicated::{
         Disposition, DispositionAction, DispositionStatement, Expiry, Forgotten, ForgottenBy, SnapshotRecord,
@@ -281,13 +282,13 @@ impl Ledger {
         }
     }
 
-    /// Whether an admin has given up all backups of a client since this time.
-    pub fn is_given_up_since(&self, client: &ClientId, since: UnixMillis) -> bool {
+    /// Whether an admin has given up all backups of a client's job since this time. None is `main`.
+    pub fn is_given_up_since(&self, client: &ClientId, job: Option<JobId>, since: UnixMillis) -> bool {
         let statements =
             self.clients.get(client).into_iter().flat_map(|client_state| client_state.statements.values().rev());
         let of_admins = statements.filter(|(_, owner_record)| owner_record.is_none());
         let mut opened = of_admins.filter_map(|(signed, _)| DispositionStatement::verify(signed).ok());
-        opened.any(|statement| statement.gives_up_all_at() >= Some(since))
+        opened.any(|statement| statement.gives_up_job_at(job) >= Some(since))
     }
 
     /// The name of the admin who has this key.

@@ -160,6 +160,43 @@ fn listed_snapshot_of_one_job_does_not_stand_for_another_job() {
 }
 
 #[test]
+fn guard_of_a_job_ends_only_when_that_job_backs_up_or_is_given_up() {
+    let db = series_of_job("db");
+    let mut site = Site::new();
+    for series in [series_id(0), series_id(0), db, db] {
+        site.commit(Backup { series, ..BACKUP });
+    }
+    site.set_states("X-X-");
+    let promoted_at = site.promote();
+    let guarded_jobs = |site: &Site| {
+        let inherited = InheritedSnapshots::of((&site.records, &site.ledger), &client(0), &repository(1), site.now());
+        Vec::from_iter(inherited.iter().map(|snapshots| snapshots.job))
+    };
+    assert_eq!(guarded_jobs(&site), [None, db.job()]);
+
+    for (series, other_job) in [(series_id(0), db.job()), (db, None)] {
+        let mut backed_up = site.clone();
+        backed_up.commit(Backup { series, ..BACKUP });
+        assert_eq!(guarded_jobs(&backed_up), [other_job]);
+
+        let mut given_up = site.clone();
+        let mut statement = given_up.statement(DispositionAction::Forget, &[]);
+        statement.set_gives_up_job(series.job(), promoted_at);
+        given_up.sign(ADMIN, &statement).unwrap();
+        assert_eq!(guarded_jobs(&given_up), [other_job]);
+    }
+}
+
+#[test]
+fn refill_guards_as_a_promotion_does() {
+    let mut site = Site::with_states("X-");
+    let mut storage = storage_with_copies(&["usb"]);
+    crate::damage::refill::begin(&mut storage, UnixMillis(site.now().0 + 1)).unwrap();
+    site.set_storage(1, storage);
+    assert_eq!(site.inherited_in_days(0), Some((vec![2], vec![1])));
+}
+
+#[test]
 fn only_a_complete_and_undamaged_backup_ends_the_guard() {
     let mut site = Site::with_states("X-");
     site.promote();

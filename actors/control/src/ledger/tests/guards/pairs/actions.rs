@@ -233,8 +233,10 @@ fn forget(scene: &mut Scene, selection: &ForgetSelection<'_>) -> Vec<SnapshotRec
 
     let action = if selection.skips_grace { DispositionAction::ForgetNow } else { DispositionAction::Forget };
     let mut statement = scene.site.statement(action, &sequences);
-    if selection.all && selection.job.is_none() {
-        statement.set_gives_up_all(scene.site.now());
+    match selection.job {
+        Some(job) if selection.all => statement.set_gives_up_job(job.id(), scene.site.now()),
+        None if selection.all => statement.set_gives_up_all(scene.site.now()),
+        _ => {}
     }
     scene.site.sign(ADMIN, &statement).unwrap();
     selected

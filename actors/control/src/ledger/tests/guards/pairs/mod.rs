@@ -111,7 +111,7 @@ fn meets_each_action(state: State) {
         let ending = play(action, &history.clone().ready_for(action, state.needs_erasure()));
 
         let is_spared = matches!(verdict, Verdict::Spared);
-        let breaks_rule = !ending.unnamed_losses.is_empty() && !matches!(verdict, Verdict::Gap(_));
+        let breaks_rule = !ending.unnamed_losses.is_empty();
         if ending.is_target_gone == is_spared || breaks_rule {
             faults.push(format!("{action:?}: {ending:?}"));
         }
@@ -127,7 +127,6 @@ fn each_pair_that_is_not_played_has_a_test_or_a_reason() {
             match verdict(action, state) {
                 Verdict::Spared | Verdict::Named => {}
                 Verdict::Impossible(reason) => assert!(!reason.is_empty(), "{action:?} with {state:?}"),
-                Verdict::Gap(reason) => println!("gap: {action:?} with {state:?}: {reason}"),
                 Verdict::Untested(reason) => println!("untested: {action:?} with {state:?}: {reason}"),
                 Verdict::Elsewhere(source, test) => {
                     assert!(source.contains(&format!("fn {test}(")), "{action:?} with {state:?}: no test {test}");

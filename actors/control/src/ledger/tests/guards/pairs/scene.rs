@@ -318,7 +318,7 @@ impl Scene {
         let Site { records, ledger } = &self.site;
         let is_stored = |snapshot: &SnapshotRecord| self.in_primary.contains(&snapshot.commit.sequence);
         let inherited = InheritedSnapshots::of((records, ledger), &client(0), &repository(1), self.site.now());
-        inherited.into_iter().any(|InheritedSnapshots { listed, given_up }| {
+        inherited.into_iter().any(|InheritedSnapshots { listed, given_up, .. }| {
             !listed.iter().any(is_stored) && given_up.iter().any(|(snapshot, _)| is_stored(snapshot))
         })
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: no match has a wildcard, so a new action or state does not compile until its pairs are judged.
 
-use self::Verdict::{Elsewhere, Gap, Impossible, Named, Spared, Untested};
+use self::Verdict::{Elsewhere, Impossible, Named, Spared, Untested};
 use super::{
     Action,
     State::{self, *},
@@ -14,8 +14,6 @@ pub enum Verdict {
     Spared,
     /// The state is not meant to stop the action. The target is gone, and a preview has named it.
     Named,
-    /// It is gone although the state should keep it. The table fails once that is fixed.
-    Gap(&'static str),
     /// The two cannot meet, for this reason.
     Impossible(&'static str),
     /// Another crate decides. These are the text of the file that tests the pair, and the name of the test.
@@ -26,7 +24,7 @@ pub enum Verdict {
 
 impl Verdict {
     pub fn is_played(&self) -> bool {
-        matches!(self, Spared | Named | Gap(_))
+        matches!(self, Spared | Named)
     }
 }
 
@@ -206,11 +204,10 @@ fn forget(state: State) -> Verdict {
 #[rustfmt::skip]
 fn forget_job(state: State) -> Verdict {
     match state {
-        Pin | OtherJob | RemovedJob | RunningBackup | UncopiedRewrite | DamagedReplacement
-        | PrunedBeforePromotion | JobPrunedBeforePromotion => Spared,
+        Pin | OtherJob | RemovedJob | RunningBackup | UncopiedRewrite | DamagedReplacement => Spared,
         Hold | Unmeasured | Import | LastOfSeries | LongerRule | LegalHold | Share | UnfinishedRecovery
         | RecentRecovery | Clones | DamagedSuccessor | ForgottenSuccessor | LaggingCopy | RecentRebuild
-        | RecentPromotion => Named,
+        | RecentPromotion | PrunedBeforePromotion | JobPrunedBeforePromotion => Named,
         ObjectLock => LEDGER_ONLY,
     }
 }
@@ -285,12 +282,10 @@ fn promote(state: State) -> Verdict {
 fn rebuild(state: State) -> Verdict {
     match state {
         Pin | Hold | Unmeasured | Import | OtherJob | RemovedJob | LastOfSeries | LongerRule | LegalHold
-        | UnfinishedRecovery | RecentRecovery | DamagedSuccessor | ForgottenSuccessor | RunningBackup
+        | Share | UnfinishedRecovery | RecentRecovery | Clones | DamagedSuccessor | ForgottenSuccessor | RunningBackup
         | UncopiedRewrite | DamagedReplacement | RecentPromotion | PrunedBeforePromotion
         | JobPrunedBeforePromotion => Spared,
         LaggingCopy | RecentRebuild => Named,
-        Share => Gap("a rebuild ends all shares, and does not say which snapshots then expire"),
-        Clones => Gap("the new ledger knows no clones, so retention runs until they have reported again"),
         ObjectLock => LEDGER_ONLY,
     }
 }
