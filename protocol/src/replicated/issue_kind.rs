@@ -134,6 +134,8 @@ kinds! {
     CopyDamaged = "copy_damaged",
     /// Damaged objects were repaired from another location.
     Repaired = "repaired",
+    /// An erasure has begun, and some location still has its data.
+    Erasure = "erasure",
     /// A storage has no copy.
     NoCopy = "no_copy",
     /// Too few orchestrators answer.

@@ -61,6 +61,8 @@ pub enum Cure<'a> {
     Forget(&'a str),
     /// Does so without the grace period.
     ForgetNow(&'a str),
+    /// Continues the erasure of a machine's original, which is given as `ORIGINAL=REPLACEMENT`.
+    Erase(&'a str, &'a str),
     /// Brings back a forgotten snapshot of a machine.
     Undelete(&'a str),
     /// Ends the silence of a machine's alerts.
@@ -202,6 +204,7 @@ impl Cure<'_> {
             }
             Self::Forget(client) => format!("nuthatch snapshot forget --client {} SNAPSHOT --yes", word(client)),
             Self::ForgetNow(client) => format!("nuthatch snapshot forget --client {} --now ID", word(client)),
+            Self::Erase(client, pair) => format!("nuthatch snapshot erase --client {} {}", word(client), word(pair)),
             Self::Undelete(client) => format!("nuthatch snapshot undelete --client {} SNAPSHOT", word(client)),
             Self::Unsilence(client) => format!("nuthatch alert unsilence {}", word(client)),
             Self::TestAlert(target) => format!("nuthatch alert test {}", word(target)),

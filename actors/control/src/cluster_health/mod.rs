@@ -5,6 +5,7 @@
 
 mod configuration;
 mod consensus;
+mod erasures;
 mod issue;
 mod ledger;
 pub mod limits;

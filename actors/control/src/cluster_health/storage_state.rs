@@ -14,7 +14,7 @@ use protocol::{
 };
 
 use super::{
-    limits,
+    erasures, limits,
     locations::{LocationFacts, LocationFindings},
     space,
 };
@@ -113,6 +113,7 @@ fn describe_storage(
     for (about, issue) in copy_issues(locations, record, now) {
         add_or_merge(&mut storage.issues, about, issue);
     }
+    storage.issues.extend(erasures::unfinished_erasures((records, ledger), locations, now));
     storage
 }
 
@@ -245,7 +246,8 @@ fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMill
 fn incomplete_copy_issue(copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
     let contents = copies::CopyContents::of(&copy.state);
     let is_exact = !contents.damage().has_unlisted_snapshots && contents.damage().unchecked.is_empty();
-    let source = if copy.state.damage().is_none() {
+    let is_only_counted = copy.state.damage().is_none() && contents.damage().has_unlisted_snapshots;
+    let source = if is_only_counted {
         MissingDataSource::Unknown
     } else if shortfall.curable == 0 {
         MissingDataSource::AlsoMissingInPrimary

@@ -111,6 +111,11 @@ impl CopyContents {
     pub fn shortfall(&self, ledger: &Ledger, repository: &RepositoryId) -> Option<CopyShortfall> {
         let began = self.round_began?;
         let mut shortfall = CopyShortfall { began, complete_until: began, ..CopyShortfall::default() };
+        for replacement in self.uncopied_sole_versions(ledger, repository) {
+            shortfall.snapshots += 1;
+            shortfall.curable += 1;
+            shortfall.complete_until = shortfall.complete_until.min(replacement.taken_at());
+        }
         if self.damage == CopyDamage::default() {
             return Some(shortfall);
         }
@@ -131,6 +136,25 @@ impl CopyContents {
             }
         }
         Some(shortfall)
+    }
+
+    /// The listed replacements that the copy has not received, and whose originals it had and are purged by now. They
+    /// were committed after its last round, but stand for backups from before it.
+    fn uncopied_sole_versions<'a>(&self, ledger: &'a Ledger, repository: &RepositoryId) -> Vec<&'a SnapshotRecord> {
+        let is_copied = |record: &SnapshotRecord| self.restorability_in(ledger, record) != Restorability::NotCopied;
+        let mut replacements = Vec::new();
+        for client in ledger.enrollments().map(|enrollment| &enrollment.client) {
+            // Every status asks, so the whole history is read only for a client with a recent import.
+            let mut recent = ledger.history_in(client, repository).take_while(|record| !is_copied(record));
+            if !recent.any(|record| record.original_time().is_some()) {
+                continue;
+            }
+            let history = ledger.marked_history(client, repository);
+            let mut rewritten = SnapshotsToRelist::find(&history, &|snapshot| is_copied(snapshot.record)).rewritten;
+            rewritten.retain(|pair| pair.original.purged_at().is_some());
+            replacements.extend(rewritten.iter().map(|pair| pair.replacement.record));
+        }
+        replacements
     }
 
     /// Whether a round with the copy may return data that a client's snapshots lack in the primary.

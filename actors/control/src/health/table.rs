@@ -129,6 +129,7 @@ pub fn describe_kind(kind: IssueKind) -> IssueDescription {
         IssueKind::Repaired => {
             row(Warning, "The storage location {} had damaged data, which was repaired").alerted_at_once()
         }
+        IssueKind::Erasure => row(Info, "An erasure in {} is unfinished"),
         IssueKind::NoCopy => row(Info, "The storage {} has no second copy"),
         IssueKind::NoQuorum => row(Critical, "The cluster has no quorum").blocking_commits(),
         IssueKind::NoLeader => row(Critical, "The cluster has no leader").transient().blocking_commits(),

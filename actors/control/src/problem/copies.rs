@@ -231,3 +231,20 @@ pub fn returned_backups(copy: &str, backups: &ReturnedBackups) -> HealthIssue {
         .otherwise("This warning ends after a week.")
         .into_issue(IssueKind::Repaired)
 }
+
+/// The issue of an erasure whose originals are forgotten, and still stored.
+pub fn unpurged_originals(machine: &str) -> HealthIssue {
+    ProblemText::new(format!("Files that a rewrite has removed from the backups of {machine} are not erased yet."))
+        .explain("The original snapshots are forgotten, and wait for their seven days to end or for a copy.")
+        .step("Run the erase command that the rewrite has printed. Repeating the rewrite prints it again.")
+        .into_issue(IssueKind::Erasure)
+}
+
+/// The issue of an erasure that has not reached a copy. `pair` is its last original, with the replacement.
+pub fn unerased(machine: &str, copy: &str, settings: &LocationSettings, (client, pair): (&str, &str)) -> HealthIssue {
+    let erase = Cure::Erase(client, pair);
+    let step = if settings.is_disk() { format!("Plug its disk in, and run {erase}.") } else { format!("Run {erase}.") };
+    ProblemText::new(format!("The copy {copy} may still have files that were erased from the backups of {machine}."))
+        .step(step)
+        .into_issue(IssueKind::Erasure)
+}

@@ -212,6 +212,8 @@ fn of_copies() -> Vec<HealthIssue> {
         copies::deletes_at_once("far", no_versions),
         copies::failed_check("far", &loss()),
         copies::returned_backups("usb", &returned),
+        copies::unpurged_originals(PC),
+        copies::unerased(PC, "usb", &disk.settings, ("5c4bda16", "0134c11c=9bc9556a")),
     ];
     all.extend(
         [

@@ -8,6 +8,7 @@
 mod originals;
 #[cfg(test)]
 mod tests;
+mod wording;
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
@@ -18,7 +19,7 @@ use protocol::{
     ids::{RepositoryId, SnapshotId},
     limits,
     record::{Location, Storage, StorageFlag},
-    replicated::{Attest, DispositionAction, Forgotten, ForgottenBy, SnapshotRecord},
+    replicated::{Attest, DispositionAction, Forgotten, ForgottenBy},
     time::UnixMillis,
     wire::{ClientStatus, ReviewedSnapshot, SnapshotReview},
 };
@@ -26,7 +27,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use self::originals::{ForgottenOriginals, RewriteOriginals};
-use self::originals::{is_listed, is_pinned};
+pub(crate) use self::wording::erased_files_warning;
+use self::{
+    originals::{is_listed, is_pinned},
+    wording::{describe_snapshots, quoted_names},
+};
 use crate::{
     client::comparisons::await_review,
     storage::erase::{PruneCoverage, StorageEraser},
@@ -37,8 +42,6 @@ const ATTESTATION_TIMEOUT: Duration = Duration::from_secs(900);
 /// The first and the longest interval between two requests for that result.
 const POLL_FIRST: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_secs(2);
-/// The snapshots that a sentence names. The rest are counted.
-const NAMED_MAX: usize = 10;
 
 /// The choices of the admin.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -134,6 +137,9 @@ impl<'a> ErasurePlan<'a> {
                 human::counted(expired.len() as u64, "expired snapshot")
             ));
         }
+        if let Some(unnamed) = self.describe_unnamed(&self.review) {
+            would.push(format!("leave {unnamed}, which a rewrite has replaced too, so the erasure stays unfinished"));
+        }
         let copies = self.storage.copies();
         let (skipped, included): (Vec<&Location>, Vec<&Location>) =
             copies.iter().partition(|copy| self.skips_copy(copy));
@@ -179,6 +185,27 @@ impl<'a> ErasurePlan<'a> {
     /// `home` is the operator's directory.
     #[env::boxed]
     pub async fn run(&self, home: PathBuf) -> Result<Vec<UnerasedLocation>, CliError> {
+        let mut remainders = self.erase_named(home).await?;
+        let Some(unnamed) = self.describe_unnamed(&self.review_again().await?) else { return Ok(remainders) };
+        let reason = format!(
+            "This command does not name {unnamed}, which a rewrite has replaced too. Run the whole erase command of that \
+             rewrite. Repeating the rewrite on the machine prints it again."
+        );
+        let mut erased = self.storage.locations();
+        erased.retain(|location| remainders.iter().all(|remainder| remainder.location != location.storage.name));
+        remainders.extend(erased.iter().map(|location| UnerasedLocation::new(location, &reason)));
+        Ok(remainders)
+    }
+
+    fn describe_unnamed(&self, review: &SnapshotReview) -> Option<String> {
+        let unnamed = self.originals.unnamed_originals(review, self.storage.repository);
+        let snapshots: Vec<&ReviewedSnapshot> =
+            review.snapshots.items.iter().filter(|snapshot| unnamed.contains(&snapshot.record.id)).collect();
+        (!snapshots.is_empty()).then(|| describe_snapshots(&snapshots))
+    }
+
+    #[env::boxed]
+    async fn erase_named(&self, home: PathBuf) -> Result<Vec<UnerasedLocation>, CliError> {
         let session = self.session;
         let eraser = StorageEraser::new(session, &self.storage, self.options, home, self.output).await?;
         self.await_attestation().await?;
@@ -401,36 +428,4 @@ fn originals_in<'r>(review: &'r SnapshotReview, originals: &RewriteOriginals) ->
 
 fn forgotten_mark(snapshot: &ReviewedSnapshot) -> Option<Forgotten> {
     snapshot.disposition?.forgotten().copied()
-}
-
-fn quoted_names(locations: &[&Location]) -> String {
-    let names: Vec<String> = locations.iter().map(|location| format!("{:?}", location.storage.name)).collect();
-    names.join(", ")
-}
-
-/// Counts snapshots, and names the newest with their times.
-fn describe_snapshots(snapshots: &[&ReviewedSnapshot]) -> String {
-    let mut records: Vec<&SnapshotRecord> = snapshots.iter().map(|snapshot| &snapshot.record).collect();
-    records.sort_by_key(|record| (!record.commit.complete, std::cmp::Reverse(record.taken_at())));
-    let name = |record: &&SnapshotRecord| {
-        let kind = if record.commit.complete { "" } else { ", partial" };
-        format!("{} of {}{kind}", record.id.short(), human::time(record.taken_at()))
-    };
-    let mut named: Vec<String> = records.iter().take(NAMED_MAX).map(name).collect();
-    if records.len() > NAMED_MAX {
-        named.push("and more".into());
-    }
-    format!("{} ({})", human::counted(records.len() as u64, "snapshot"), named.join("; "))
-}
-
-/// The warning of a rebuild, a promotion or a refill that lists the originals of rewritten snapshots.
-pub(crate) fn erased_files_warning(originals: &[SnapshotRecord]) -> String {
-    let clients: BTreeSet<String> = originals.iter().map(|original| original.client.short()).collect();
-    let machines = if clients.len() == 1 { "machine" } else { "machines" };
-    format!(
-        "Files that a rewrite had removed are back in {}. To erase them, run {} again on the {machines} {}.",
-        human::counted(originals.len() as u64, "listed snapshot"),
-        command!("nuthatch snapshot rewrite").as_written(),
-        Vec::from_iter(clients).join(", ")
-    )
 }

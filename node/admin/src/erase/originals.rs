@@ -7,11 +7,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control::retention::{KeepReason, is_expired, is_judged};
+use control::{
+    retention::{KeepReason, is_expired, is_judged},
+    snapshots::{MarkedSnapshot, RewrittenSnapshot, rewritten_snapshots},
+};
 use node_session::{advice::AdvisedCommand, command, error::CliError, session::OperatorSession};
 use protocol::{
     failure::Code,
-    ids::{ClientId, LeaseId, SnapshotId},
+    ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
     replicated::{Disposition, DispositionAction, SnapshotRecord},
     wire::{ReviewedSnapshot, SnapshotReview},
 };
@@ -67,12 +70,12 @@ impl RewriteOriginals {
         self.pairs.iter().map(|(original, _)| *original).chain(self.unreplaced.iter().copied()).collect()
     }
 
-    /// The command that previews their erasure.
+    /// The command that previews their erasure. The pairs come last, because the ledger notices if one is cut off.
     pub fn erase_command(&self) -> AdvisedCommand {
         let pairs =
             self.pairs.iter().map(|(original, replacement)| format!("{}={}", original.short(), replacement.short()));
         let unreplaced = self.unreplaced.iter().map(|original| original.short());
-        command!("nuthatch snapshot erase --client {}", self.client.short()).args(pairs).args(unreplaced)
+        command!("nuthatch snapshot erase --client {}", self.client.short()).args(unreplaced).args(pairs)
     }
 
     /// Forgets them. Each can be undeleted for seven days.
@@ -143,6 +146,18 @@ impl RewriteOriginals {
         let unreplaced: BTreeSet<&SnapshotId> = self.unreplaced.iter().collect();
         let snapshots = review.snapshots.items.iter();
         snapshots.filter(|snapshot| unreplaced.contains(&snapshot.record.id) && is_awaiting_purge(snapshot)).collect()
+    }
+
+    /// The unpurged originals of the client's rewrites in this storage that are not among these, as after a command was
+    /// cut off. A listed one whose replacement is forgotten does not count, because that rewrite was rejected.
+    pub(super) fn unnamed_originals(&self, review: &SnapshotReview, repository: RepositoryId) -> BTreeSet<SnapshotId> {
+        let in_storage = review.snapshots.items.iter().filter(|snapshot| snapshot.record.repository == repository);
+        let history: Vec<MarkedSnapshot<'_>> = in_storage.map(MarkedSnapshot::from).collect();
+        let stays = |RewrittenSnapshot { original, replacement }: &RewrittenSnapshot<'_>| {
+            original.purged_at().is_none() && (replacement.is_listed() || !original.is_listed())
+        };
+        let staying = rewritten_snapshots(&history).into_iter().filter(stays);
+        &staying.map(|pair| pair.original.record.id).collect::<BTreeSet<_>>() - &self.ids()
     }
 
     /// Signs the links. Returns false if this cluster or this person cannot.

@@ -175,6 +175,26 @@ fn a_forgotten_original_counts_until_it_is_purged() {
 }
 
 #[test]
+fn an_original_that_the_command_omits_counts_until_it_is_purged_or_its_rewrite_is_rejected() {
+    for (original, replacement_mark, counts) in [
+        (LISTED, LISTED, true),
+        (FORGOTTEN, LISTED, true),
+        (EXPIRED, EXPIRED, true),
+        (PURGED, LISTED, false),
+        (LISTED, FORGOTTEN, false),
+    ] {
+        let review =
+            review_of(vec![snapshot(1, LISTED), snapshot(2, original), linked(1, LISTED), linked(2, replacement_mark)]);
+        let unnamed = originals(&[1], &[]).unnamed_originals(&review, REPOSITORY);
+        assert_eq!(
+            Vec::from_iter(unnamed),
+            Vec::from_iter(counts.then_some(id(2))),
+            "{original:?} {replacement_mark:?}"
+        );
+    }
+}
+
+#[test]
 fn originals_wait_until_every_replacement_is_checked_and_whole() {
     let review = review_of(vec![
         snapshot(1, LISTED),

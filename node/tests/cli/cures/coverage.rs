@@ -59,6 +59,9 @@ fn test_of_issue(kind: &IssueKind) -> Test {
         IssueKind::NoCopy | IssueKind::CopyLate => Followed(locations::advice_cures_a_missing_and_a_late_copy),
         IssueKind::RolledBack => Followed(crate::emergencies::rollback::transcript_cures_a_rolled_back_server),
         IssueKind::PolicyLost => Followed(crate::emergencies::rollback::machines_report_what_only_they_know),
+        IssueKind::Erasure => {
+            Followed(crate::manual::erasing::two_disks_that_are_never_plugged_in_together_are_erased_in_turn)
+        }
         IssueKind::Limit => Followed(limits::advice_cures_too_many_policies),
         IssueKind::NoQuorum | IssueKind::OrchestratorDown => {
             Followed(orchestrators::advice_cures_a_lost_quorum_and_a_lost_orchestrator)
@@ -120,6 +123,9 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
             Followed(storages::advice_cures_a_full_and_an_unreachable_storage)
         }
         Cure::RunCopy(..) => Followed(damage::damage_is_repaired_from_the_advised_copy_and_in_the_copy),
+        Cure::Erase(..) => {
+            Followed(crate::manual::erasing::two_disks_that_are_never_plugged_in_together_are_erased_in_turn)
+        }
         Cure::ForgetNow(..) => Followed(damage::damage_that_a_prune_finds_is_reported_until_the_snapshot_is_given_up),
         Cure::AddStorage | Cure::Prune(..) | Cure::PruneNow(..) => {
             Followed(upkeep::advice_cures_a_missing_storage_a_stopped_prune_a_failed_sweep_and_archived_packs)

@@ -88,7 +88,11 @@ impl Household {
         let mut line = format!("{command} --now --yes");
         for disk in DISKS.into_iter().cycle().take(ERASURE_RUNS_MAX) {
             let done = self.run_beside_disk(disk, &line)?;
-            if done.code == 0 {
+            // The originals of an earlier rewrite keep the exit code at 3 until their own erasure has ended.
+            let said = output(&done);
+            let mut remainders = said.lines().filter(|line| line.starts_with("Not yet erased")).peekable();
+            let awaits_earlier = remainders.peek().is_some() && remainders.all(|line| line.contains("does not name"));
+            if done.code == 0 || awaits_earlier {
                 // A restore that fails is slow, so only the newest original is tried.
                 let Some((original, _)) = pairs.last() else { return Ok(()) };
                 let is_on_disk = self.restores_from_a_disk(index, original)?;

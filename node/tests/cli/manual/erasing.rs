@@ -128,7 +128,7 @@ fn four_commands_erase_a_secret_from_a_disk_and_an_sftp_copy() {
 
 #[test]
 #[ignore = "variation"]
-fn two_disks_that_are_never_plugged_in_together_are_erased_in_turn() {
+pub fn two_disks_that_are_never_plugged_in_together_are_erased_in_turn() {
     let home = Home::new();
     home.add_disk("drawer");
     let rewritten = home.succeed("rm ada/secret.txt && nuthatch snapshot rewrite --remove ada/secret.txt --yes --json");
@@ -147,11 +147,36 @@ fn two_disks_that_are_never_plugged_in_together_are_erased_in_turn() {
     home.succeed("mv drawer away && mkdir drawer");
     assert_eq!(remains(""), ["main", "usb", "drawer"]);
     assert!(home.has_secret("main"), "the originals wait for the disk");
+    let status = || home.type_in("nuthatch status").stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(status().contains("are not erased yet"), "{}", status());
     assert_eq!(remains("--without-copy drawer"), ["drawer"]);
     assert_eq!(["main", "usb", "away"].map(|location| home.has_secret(location)), [false, false, true]);
+    let said = status();
+    assert!(
+        said.contains("The copy usb has all backups") && said.contains("The copy drawer is not complete"),
+        "{said}"
+    );
+    assert!(said.contains("Plug its disk in, and run `nuthatch storage copy run drawer"), "{said}");
+    let (_, advice) = said.split_once("The copy drawer may still have").expect(&said);
+    let advised = advice.split('`').nth(1).expect(advice);
 
     home.succeed("rmdir drawer && mv away drawer && mv usb away && mkdir usb");
-    home.succeed(&erase);
+    home.succeed(&format!("{advised} --yes"));
+    assert!(!status().contains("erased"), "{}", status());
     assert!(!home.has_secret("drawer"));
     home.assert_restores("drawer");
+}
+
+#[test]
+#[ignore = "variation"]
+fn an_erase_command_that_has_lost_its_last_pair_does_not_succeed() {
+    let home = Home::new();
+    let rewritten = home.succeed("rm ada/secret.txt && nuthatch snapshot rewrite --remove ada/secret.txt --yes --json");
+    let erase = rewritten.json()["erase_command"].as_str().unwrap().to_owned();
+    let last_pair = erase.split(' ').rfind(|word| word.contains('=')).unwrap();
+    let cut = home.type_in(&format!("{} --now --yes", erase.replace(last_pair, "")));
+    assert!(cut.code == 3 && cut.stdout.contains(&last_pair[..8]) && !cut.stdout.contains("is erased"), "{cut:?}");
+
+    home.succeed(&format!("{erase} --now --yes"));
+    assert!(!home.has_secret("main") && !home.has_secret("usb"));
 }

@@ -4,7 +4,7 @@ pub mod advice;
 mod at_a_terminal;
 mod attacks;
 mod company;
-mod erasing;
+pub mod erasing;
 mod jobs;
 mod links;
 mod migrating;

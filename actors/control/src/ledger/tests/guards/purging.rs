@@ -107,6 +107,20 @@ fn only_an_admin_undoes_a_purge_and_a_voter_accepts_only_that() {
 }
 
 #[test]
+fn copy_is_incomplete_once_an_original_is_purged_without_it() {
+    let mut site = half_copied();
+    let lacking = |site: &Site| {
+        let storages = crate::copies::location_statuses(&site.records, &site.ledger);
+        Vec::from_iter(storages[0].copies.iter().map(|copy| copy.state.shortfall().unwrap().snapshots))
+    };
+    assert_eq!(lacking(&site), [0, 0]);
+    site.set_states("X-");
+    assert_eq!(lacking(&site), [0, 1]);
+    site.round(2);
+    assert_eq!(lacking(&site), [0, 0]);
+}
+
+#[test]
 fn original_stays_while_its_replacement_is_damaged_unless_an_admin_skips_its_grace_period() {
     for (states, damaged, expected) in
         [("A-", vec![], vec![1]), ("A-", vec![2], vec![]), ("N-", vec![2], vec![1]), ("AA", vec![2], vec![1, 2])]
