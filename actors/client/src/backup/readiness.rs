@@ -163,7 +163,7 @@ pub(super) fn waits_for_space(progress: &RunProgress) -> bool {
     progress.wait_reason().is_some() && progress.wait_cause() == Cause::STORAGE_FULL
 }
 
-/// Returns once a backup that keeps services stopped has waited for space for too long.
+/// Returns once a rewrite, or a backup that keeps services stopped, has waited for space for too long.
 pub(super) async fn give_up_on_space(clock: &dyn Clock, progress: &RunProgress) -> RepoError {
     let mut first_refusal = None;
     loop {

@@ -86,6 +86,26 @@ fn a_waiting_backup_starts_again_without_the_files_that_were_just_excluded() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_rewrite_on_a_full_storage_says_so_and_finishes_once_there_is_space() {
+    let (fleet, _disk) = fleet_on_small_disk();
+    let fleet = fleet.with_source(&[]);
+    put(&fleet.path("source/secret"), "hunter2");
+    fleet.back_up("c").well();
+    published(&fleet);
+    fs::remove_file(fleet.path("source/secret")).unwrap();
+    let other_file = fleet.path("disk/other");
+    fs::write(&other_file, vec![1; 128 << 20]).unwrap_err();
+
+    let rewrite = || fleet.client("c", &["snapshot", "rewrite", "--remove", &fleet.file("source/secret"), "--yes"]);
+    let stopped = rewrite();
+    stopped.fails(1, "denied", &["the storage is full", "storage free"]);
+    assert!(stopped.stderr.contains("the rewrite is waiting"), "{stopped:?}");
+    fs::remove_file(other_file).unwrap();
+    rewrite().well();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn services_keep_running_while_the_storage_is_full() {
     let (fleet, _disk) = fleet_on_small_disk();
     let fleet = fleet.with_source(&["before=stop", "after=start"]);

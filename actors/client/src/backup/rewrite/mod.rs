@@ -6,6 +6,7 @@
 
 mod plan;
 mod planner;
+mod waits;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -19,10 +20,13 @@ use protocol::{
     replicated::{Lease, SnapshotRecord, cluster_version},
     wire,
 };
-use repo::{CancellationToken, ReplacementSnapshot, RepoError, RepoErrorKind, RunProgress, SnapshotRewriter};
+use repo::{ReplacementSnapshot, RepoError, RepoErrorKind, SnapshotRewriter};
 
 pub use self::plan::{AffectedSnapshot, RewritePlan, RewriteRefusal, RewriteState};
-use self::planner::{ClientFacts, MANIFESTS_AT_ONCE, make_plan, read_manifests, unless_damaged};
+use self::{
+    planner::{ClientFacts, MANIFESTS_AT_ONCE, make_plan, read_manifests, unless_damaged},
+    waits::RewriteWaits,
+};
 use super::{RETRY_DELAY, lock, throttle::PolicyThrottle};
 use crate::{
     Client, ClientConfiguration, ConfigurationNeed, RetryPolicy, SnapshotReader as _, state,
@@ -109,17 +113,18 @@ impl Client {
             SnapshotRewriter::new(read_context.clone(), self.segments(&oldest).await?, &plan.paths, &plan.patterns)?;
         let configuration = self.configure().await?;
         let values = configuration.policy.layers.resolve().values();
+        let waits = RewriteWaits::new(self, retry_policy.timeout);
         let mut run = RewriteRun {
             client: self,
             throttle: Arc::new(PolicyThrottle::new(&self.env, &values)),
             configuration,
-            retry_policy,
+            waits: &waits,
             rewriter,
             last_lease: None,
             committed: 0,
             damaged_originals: BTreeSet::new(),
         };
-        Box::pin(run.replace_all(&read_context, &pending, on_progress)).await?;
+        waits.log_during(Box::pin(run.replace_all(&read_context, &pending, on_progress))).await?;
         let RewriteRun { committed, damaged_originals: damaged, .. } = run;
 
         let mut plan = Box::pin(self.refresh_plan(plan)).await?;
@@ -143,7 +148,7 @@ impl Client {
 struct RewriteRun<'a> {
     client: &'a Client,
     configuration: ClientConfiguration,
-    retry_policy: &'a RetryPolicy,
+    waits: &'a RewriteWaits<'a>,
     throttle: Arc<PolicyThrottle>,
     rewriter: SnapshotRewriter,
     last_lease: Option<LeaseId>,
@@ -184,17 +189,17 @@ impl RewriteRun<'_> {
     async fn prepare_for_commits(&mut self) -> Result<(), RepoError> {
         let client = self.client;
         let configuration = &self.configuration;
-        let policy = self.retry_policy;
-        retry(client, policy, || client.report_and_check_version(configuration)).await?;
+        let waits = self.waits;
+        waits.retry(|| client.report_and_check_version(configuration)).await?;
         if let Err(failure) = client.send_key_ring(configuration).await {
             tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators");
         }
         let keeper = client.repo_keys(configuration, &client.enrollment.client)?.keeper_key();
-        retry(client, policy, || client.link.call(wire::StoreKeeperKey { keeper })).await?;
+        waits.retry(|| client.link.call(wire::StoreKeeperKey { keeper })).await?;
 
         // Objects that have gone missing become suspect, so that every later lease lists them.
         let repository = configuration.storage.repository;
-        retry(client, policy, || client.link.call_with_scrub_timeout(wire::CheckStorage { repository })).await.map(drop)
+        waits.retry(|| client.link.call_with_scrub_timeout(wire::CheckStorage { repository })).await.map(drop)
     }
 
     /// Commits the replacements in turn. One whose lease is fenced is tried again, under at most `LEASES_MAX` leases.
@@ -223,10 +228,11 @@ impl RewriteRun<'_> {
     async fn replace(&mut self, original: &SnapshotRecord, replacement: &ReplacementSnapshot) -> Result<(), RepoError> {
         let client = self.client;
         let grant = client.lease_request(&self.configuration, original.commit.series, self.last_lease);
-        let lease: Lease = retry(client, self.retry_policy, || client.link.call(grant.clone())).await?;
+        let lease: Lease = self.waits.retry(|| client.link.call(grant.clone())).await?;
         self.last_lease = Some(lease.id);
 
-        let result = Box::pin(self.commit_under(&lease, original, replacement)).await;
+        let waits = self.waits;
+        let result = waits.unless_full(Box::pin(self.commit_under(&lease, original, replacement))).await;
         match &result {
             Ok(true) => self.committed += 1,
             Err(error) if matches!(error.kind, RepoErrorKind::Fenced | RepoErrorKind::Superseded) => {}
@@ -249,7 +255,7 @@ impl RewriteRun<'_> {
         })?;
 
         // Clone detection must know the lease before anything is stored under it.
-        let listed = retry(client, self.retry_policy, || is_still_listed(client, original));
+        let listed = self.waits.retry(|| is_still_listed(client, original));
         let (is_listed, ()) = tokio::join!(listed, client.record_lease(lease.id));
         if !is_listed? {
             probe::sometimes("a rewrite skips an original that was forgotten meanwhile");
@@ -262,14 +268,14 @@ impl RewriteRun<'_> {
 
         let settings = UploadSettings {
             lease: lease.id,
-            timeout: self.retry_policy.timeout,
-            progress: Arc::default(),
+            timeout: self.waits.timeout,
+            progress: self.waits.progress.clone(),
             throttle: Some(self.throttle.clone()),
         };
         let context =
             client.repo_context(&self.configuration, (&original.client, &lease.repository), Some(settings))?;
         let facts = self.rewriter.store(&context, lease, replacement).await?;
-        submit_commit(client, self.retry_policy, lease, facts).await?;
+        submit_commit(client, self.waits, lease, facts).await?;
         Ok(true)
     }
 }
@@ -277,14 +283,14 @@ impl RewriteRun<'_> {
 /// Asks the orchestrators to make a stored commit object a snapshot.
 async fn submit_commit(
     client: &Client,
-    policy: &RetryPolicy,
+    waits: &RewriteWaits<'_>,
     lease: &Lease,
     commit: CommitFacts,
 ) -> Result<(), RepoError> {
     let call = wire::Commit { repository: lease.repository, commit };
     let mut attempts = 1;
     loop {
-        match retry(client, policy, || client.link.call(call.clone())).await {
+        match waits.retry(|| client.link.call(call.clone())).await {
             // On some storages a new object takes a moment to become visible.
             Err(error) if error.kind == RepoErrorKind::NotFound && attempts < COMMIT_ATTEMPTS_MAX => attempts += 1,
             result => return result.map(drop),
@@ -310,12 +316,4 @@ async fn is_still_listed(client: &Client, snapshot: &SnapshotRecord) -> Result<b
             _ => return Ok(false),
         }
     }
-}
-
-/// Repeats a call until an orchestrator answers or the timeout expires.
-async fn retry<T, A>(client: &Client, policy: &RetryPolicy, call: impl Fn() -> A) -> Result<T, RepoError>
-where
-    A: Future<Output = Result<T, Failure>>,
-{
-    client.retry_until_timeout(policy.timeout, &RunProgress::default(), &CancellationToken::new(), call).await
 }
