@@ -20,9 +20,11 @@ pub struct ForgetSelection<'a> {
     pub all: bool,
     /// Selects the snapshots that retention does not keep.
     pub expired: bool,
-    /// Selects the snapshots that are already forgotten, except the expired ones that retention keeps again. It has an
-    /// effect only with `skips_grace`.
+    /// Selects the snapshots that are already forgotten. An expired one counts only if the review confirms that retention
+    /// does not keep it. It has an effect only with `skips_grace`.
     pub forgotten: bool,
+    /// Leaves the expired snapshots out of those, as a prune does while retention is paused.
+    pub spares_expired: bool,
     /// Limits the selection to this job.
     pub job: Option<&'a JobName>,
     /// Whether the grace period is waived.
@@ -47,7 +49,8 @@ impl ForgetSelection<'_> {
 
     /// Whether the selection includes this snapshot, and forgetting it would change its disposition.
     fn would_change(&self, snapshot: &ReviewedSnapshot, is_named: bool) -> bool {
-        let is_expired = self.expired && snapshot.keep.as_ref().is_some_and(Vec::is_empty);
+        let is_unkept = snapshot.keep.as_ref().is_some_and(Vec::is_empty);
+        let is_expired = self.expired && is_unkept;
         let Some(disposition) = &snapshot.disposition else { return is_named || is_expired };
         let Disposition::Forgotten(forgotten) = disposition else { return false };
         if forgotten.purged.is_some() || forgotten.by == ForgottenBy::AdminNow {
@@ -57,8 +60,8 @@ impl ForgetSelection<'_> {
         let is_by_policy = matches!(forgotten.by, ForgottenBy::Policy(_));
         if self.skips_grace {
             // The marks lag behind a longer rule until the leader has applied it.
-            let is_kept_again = is_by_policy && snapshot.keep.as_ref().is_some_and(|reasons| !reasons.is_empty());
-            is_named || is_expired || (self.forgotten && !is_kept_again)
+            let is_given_up = !is_by_policy || (is_unkept && !self.spares_expired);
+            is_named || is_expired || (self.forgotten && is_given_up)
         } else {
             // A change of the policy would bring an expired snapshot back.
             is_named && is_by_policy

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use control::snapshots::{ForgetSelection, JobNames, has_expired_snapshots, is_of_job, leaves_no_complete_snapshot};
+use control::snapshots::{
+    ForgetSelection, JobNames, MarkedSnapshot, RewrittenSnapshot, has_expired_snapshots, is_of_job,
+    leaves_no_complete_snapshot, rewritten_snapshots,
+};
 use node_host::human;
 use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{
@@ -12,7 +15,7 @@ use protocol::{
     wire::{ClientStatus, ReviewedSnapshot, SnapshotReview},
 };
 
-use super::{comparisons, dispositions::find_snapshot, holds::is_held};
+use super::{comparisons, dispositions::find_snapshot, holds::is_held, leavers::legal_hold_warning};
 
 /// Finding the holds needs the storage. Forgetting does not, so it goes on without them after this time.
 const HOLDS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,6 +49,8 @@ pub struct ForgetPlan {
     pub review: SnapshotReview,
     /// The selected ones, oldest first.
     pub chosen: Vec<SnapshotRecord>,
+    /// The warnings that come from applying the retention policy, or from the failure to do so.
+    retention_warnings: Vec<String>,
 }
 
 impl ForgetPlan {
@@ -66,17 +71,23 @@ impl ForgetPlan {
         } else {
             session.operator.review_snapshots(client.client, None).await?
         };
-        // Only a review that applies the retention policy shows whether a named snapshot is held, or an expired one is
-        // kept again.
+        // Only a review that applies the retention policy shows whether a snapshot is held, or an expired one is kept
+        // again.
         let purges_expired = request.forgotten && has_expired_snapshots(&review.snapshots.items);
-        if !request.expired && (purges_expired || !request.id_prefixes.is_empty()) {
+        let mut retention_warnings = Vec::new();
+        if !request.expired && (purges_expired || request.all || !request.id_prefixes.is_empty()) {
             let evaluated = session.operator.review_snapshots(client.client, Some(Vec::new()));
             if let Ok(Ok(evaluated)) = tokio::time::timeout(HOLDS_TIMEOUT, evaluated).await {
-                review = SnapshotReview { hold: None, ..evaluated };
+                review = SnapshotReview { hold: evaluated.hold.clone().filter(|_| purges_expired), ..evaluated };
+            } else {
+                let effect = if purges_expired { "its expired snapshots stay" } else { "holds are not shown" };
+                retention_warnings.push(format!("Retention could not be checked for {:?}, so {effect}.", client.name));
             }
         }
         let chosen = select_snapshots(request, &client, &review)?;
-        Ok(Self { client, jobs, job_names: names, review, chosen })
+        let chosen_ids = chosen.iter().map(|snapshot| snapshot.id).collect();
+        retention_warnings.extend(legal_hold_warning(session, &client, &review, &chosen_ids).await);
+        Ok(Self { client, jobs, job_names: names, review, chosen, retention_warnings })
     }
 
     /// Forgets the chosen snapshots.
@@ -96,7 +107,7 @@ impl ForgetPlan {
     /// The consequences that a person may not expect.
     pub fn warnings(&self, request: &ForgetRequest<'_>) -> Vec<String> {
         let name = &self.client.name;
-        let mut warnings = Vec::new();
+        let mut warnings = self.retention_warnings.clone();
         if let Some(hold) = &self.review.hold {
             warnings.push(format!("Nothing of {name:?} expires at present: {hold}."));
         }
@@ -111,6 +122,7 @@ impl ForgetPlan {
         }
         if !self.chosen.is_empty() {
             warnings.extend(self.warnings_about_losses());
+            warnings.extend(self.warnings_about_originals());
             warnings.extend(self.warnings_about_readers(request));
         }
         warnings
@@ -141,6 +153,27 @@ impl ForgetPlan {
         for job in self.jobs.iter().filter(|job| self.takes_last_complete_snapshot(job)) {
             warnings
                 .push(format!("{name:?} still has the job {job}, and no complete snapshot of it is left after this."));
+        }
+        warnings
+    }
+
+    /// Warns of forgotten originals. One may stay only because its replacement is damaged or missing in a copy.
+    fn warnings_about_originals(&self) -> Vec<String> {
+        let history: Vec<MarkedSnapshot<'_>> = self.review.snapshots.items.iter().map(MarkedSnapshot::from).collect();
+        let mut warnings = Vec::new();
+        for RewrittenSnapshot { original, replacement } in rewritten_snapshots(&history) {
+            let awaits_purge = !original.is_listed() && original.purged_at().is_none();
+            let loses_replacement = replacement.is_listed() && self.chosen.contains(replacement.record);
+            if awaits_purge && loses_replacement && !self.chosen.contains(original.record) {
+                let original = original.record.id.short();
+                let undelete =
+                    command!("nuthatch snapshot undelete --client {} {}", self.client.client.short(), original);
+                warnings.push(format!(
+                    "Snapshot {} replaces {original}, which is forgotten too, and can then be purged. To keep it, run \
+                     {undelete}.",
+                    replacement.record.id.short()
+                ));
+            }
         }
         warnings
     }
@@ -203,7 +236,8 @@ fn select_snapshots(
         named.push(record);
     }
     let ForgetRequest { all, expired, forgotten, job, skips_grace: now, .. } = *request;
-    Ok(ForgetSelection { named, all, expired, forgotten, job, skips_grace: now }.apply(&review.snapshots.items))
+    let selection = ForgetSelection { named, all, expired, forgotten, spares_expired: false, job, skips_grace: now };
+    Ok(selection.apply(&review.snapshots.items))
 }
 
 #[cfg(test)]
@@ -234,7 +268,8 @@ mod tests {
         let client = client(1, "nas").enrollment;
         let chosen = select_snapshots(&request, &client, &review).map_err(|error| error.message)?;
         let jobs = vec![JobName::main(), job()];
-        let plan = ForgetPlan { client, jobs, job_names: JobNames::default(), review, chosen };
+        let plan =
+            ForgetPlan { client, jobs, job_names: JobNames::default(), review, chosen, retention_warnings: Vec::new() };
         Ok((plan.chosen.iter().map(|record| record.id.0[0]).collect(), plan.warnings(&request).join("\n")))
     }
 
@@ -257,6 +292,24 @@ mod tests {
         assert!(plan(&[2, 3], ForgetRequest::default()).unwrap_err().contains("is pinned"));
         assert!(plan(&[2, 7], ForgetRequest::default()).unwrap_err().contains("has no snapshot"));
         assert!(plan(&[5, 4], in_job).unwrap_err().contains("does not belong to the job db"));
+    }
+
+    #[test]
+    fn the_preview_names_the_original_that_goes_with_its_replacement() {
+        for (original, is_named) in [(FORGOTTEN, true), (LISTED, false), (crate::testing::PURGED, false)] {
+            let mut replacement = snapshot(2, LISTED);
+            replacement.record = replacement.record.with_imported(Some(snapshot(1, LISTED).record.at));
+            let plan = ForgetPlan {
+                client: client(1, "nas").enrollment,
+                jobs: Vec::new(),
+                job_names: JobNames::default(),
+                chosen: vec![replacement.record.clone()],
+                review: review_of(vec![snapshot(1, original), replacement, snapshot(3, LISTED)]),
+                retention_warnings: Vec::new(),
+            };
+            let warnings = plan.warnings(&ForgetRequest::default()).join(" ");
+            assert_eq!(warnings.contains("02020202 replaces 01010101"), is_named, "{original:?}: {warnings}");
+        }
     }
 
     #[test]

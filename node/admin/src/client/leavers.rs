@@ -1,11 +1,22 @@
-//! Selects the machines that were revoked long enough ago for their snapshots to be forgotten.
+//! Selects the machines that were revoked long enough ago for their snapshots to be forgotten, and finds legal holds.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use control::policy::{Policies, PolicyLayers};
+use control::{
+    policy::{Policies, PolicyLayers},
+    retention::KeepReason,
+};
 use node_host::human;
 use node_session::{command, error::CliError, session::OperatorSession};
-use protocol::{ids::ClientId, replicated::Enrollment, time::UnixMillis, wire::ClientStatus};
+use protocol::{
+    ids::{ClientId, SnapshotId},
+    replicated::Enrollment,
+    time::UnixMillis,
+    wire::{ClientStatus, SnapshotReview},
+};
 
 /// The revoked machines that still have snapshots.
 #[derive(Default)]
@@ -61,6 +72,28 @@ impl RevokedMachines {
         }
         leavers
     }
+}
+
+/// A warning if a legal hold covers some of the `chosen` snapshots. `review` must have the reasons of retention.
+pub(crate) async fn legal_hold_warning(
+    session: &OperatorSession,
+    client: &Enrollment,
+    review: &SnapshotReview,
+    chosen: &BTreeSet<SnapshotId>,
+) -> Option<String> {
+    let within = review.snapshots.items.iter().filter(|snapshot| KeepReason::Within.keeps(snapshot));
+    let covered = within.filter(|snapshot| chosen.contains(&snapshot.record.id)).count() as u64;
+    if covered == 0 {
+        return None;
+    }
+    // An owner may forget snapshots without the right to read the policies.
+    let (_, policies) = session.operator.policies().await.ok()?;
+    legal_hold(&policies, client)?;
+    Some(format!(
+        "A fixed keep_within, which may be a legal hold, covers {} of {:?}. It does not stop this command.",
+        human::counted(covered, "chosen snapshot"),
+        client.name
+    ))
 }
 
 /// The machine's `keep_within`, if a policy has fixed it. A nightly command must not undo such a legal hold.

@@ -33,7 +33,7 @@ use self::{
     wording::{describe_snapshots, quoted_names},
 };
 use crate::{
-    client::comparisons::await_review,
+    client::{comparisons::await_review, leavers::legal_hold_warning},
     storage::erase::{PruneCoverage, StorageEraser},
 };
 
@@ -109,6 +109,9 @@ impl<'a> ErasurePlan<'a> {
         let repository = repository_to_erase(&review, originals)?;
         let storage = session.operator.storage(repository).await?;
         check_storage(&storage, options)?;
+        if let Some(warning) = legal_hold_warning(session, &client.enrollment, &review, &originals.ids()).await {
+            output.note(&format!("Warning: {warning}"));
+        }
         Ok(Self { session, client, originals, options, storage, review, output })
     }
 
@@ -126,8 +129,10 @@ impl<'a> ErasurePlan<'a> {
             let count = human::counted(steps.pairs.len() as u64, "snapshot");
             would.push(format!("replace {count} of {name:?} by the rewritten versions, with the same dates and pins"));
         }
+        // The marks lag behind a longer rule until the leader has applied it.
+        let is_kept_again = |original: &ReviewedSnapshot| original.keep.as_ref().is_some_and(|why| !why.is_empty());
         let (listed, expired): (Vec<&ReviewedSnapshot>, Vec<&ReviewedSnapshot>) =
-            steps.unreplaced.iter().partition(|original| is_listed(original));
+            steps.unreplaced.iter().partition(|original| is_listed(original) || is_kept_again(original));
         if !listed.is_empty() {
             would.push(format!("forget {} without a replacement", describe_snapshots(&listed)));
         }

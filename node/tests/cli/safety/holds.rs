@@ -283,6 +283,7 @@ fn a_small_source_that_is_empty_is_held_until_it_is_back(shared: &SharedFleet) {
     }
     assert_eq!((kept(&machine, ""), is_reported(&machine)), (vec![true, false, true], true));
     assert!(about(&machine, &format!("snapshot forget {good} --client")).to_string().contains("is held"));
+    assert!(about(&machine, "snapshot forget --all --client").to_string().contains("is held"));
     put(&machine.path("disk/file"), "precious");
     machine.run(&["backup"]).well();
     assert_eq!((kept(&machine, ""), is_reported(&machine)), (vec![false, false, false, true], false));

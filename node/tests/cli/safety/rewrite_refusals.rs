@@ -106,3 +106,22 @@ fn part_of_a_backup_is_kept_while_it_is_pinned_or_the_backup_is_unfinished() {
     follow_refusal(fleet, "unfinished");
     assert_eq!(listed(fleet).len(), 0);
 }
+
+#[test]
+#[ignore = "variation"]
+fn previews_of_forget_and_erase_mention_a_legal_hold() {
+    let fleet = fleet_with_secret();
+    put_small_files(&fleet.path("source"), 1);
+    fleet.back_up("a").well();
+    fs::remove_file(fleet.path(SECRET)).unwrap();
+    let rewritten = rewrite(&fleet).well();
+    let erase = rewritten["erase_command"].as_str().unwrap().strip_prefix("nuthatch ").unwrap();
+    for (setting, is_mentioned) in [(&["keep_within=1y"][..], false), (&["keep_within=1y", "--fixed"], true)] {
+        fleet.set("cluster", setting);
+        for command in ["snapshot forget --client a --all", erase] {
+            let preview = admin(&fleet, command);
+            preview.well();
+            assert_eq!(format!("{preview:?}").contains("legal hold"), is_mentioned, "{preview:?}");
+        }
+    }
+}

@@ -126,8 +126,11 @@ async fn free_space(
     let mut measured = measure_safely(session, storage.repository, options, stops_at_damage, output).await?;
     let mut in_trash = trash_contents(trash.as_ref()).await?;
     let mut plan = FreeSpacePlan::new(&measured, &in_trash, args.need);
-    let SnapshotSurvey { purges, partial_snapshots, largest } =
+    let SnapshotSurvey { purges, spared, partial_snapshots, largest } =
         survey::survey_snapshots(session, storage.repository, plan.includes(FreeingStep::Purge)).await?;
+    for note in &spared {
+        output.note(note);
+    }
     if purges.is_empty() {
         plan = plan.without_purge(&measured, args.need);
     }

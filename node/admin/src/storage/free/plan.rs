@@ -100,14 +100,6 @@ fn purge_loss(purges: &[ClientPurge]) -> String {
     for purge in purges.iter().filter(|purge| purge.leaves_no_complete_snapshot) {
         loss += &format!(" No complete snapshot of {:?} is left here.", purge.name);
     }
-    let paused = purges.iter().filter_map(|purge| Some((&purge.name, purge.retention_pause.as_ref()?)));
-    for (name, pause) in paused.take(NAMED_MAX) {
-        loss += &format!(" The weekly prune would keep the expired snapshots of {name:?}: {pause}.");
-    }
-    let unevaluated = client_names(purges.iter().filter(|purge| purge.is_unevaluated));
-    if !unevaluated.is_empty() {
-        loss += &format!(" Retention could not be checked for {unevaluated}, so a recent longer rule may not count.");
-    }
     loss
 }
 

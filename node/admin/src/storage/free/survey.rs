@@ -27,10 +27,6 @@ pub struct ClientPurge {
     pub review: SnapshotReview,
     pub snapshots: Vec<SnapshotId>,
     pub leaves_no_complete_snapshot: bool,
-    /// Whether some have expired, and it is unknown whether today's policy keeps them again.
-    pub is_unevaluated: bool,
-    /// The reason why the weekly prune would keep the expired ones.
-    pub retention_pause: Option<String>,
 }
 
 /// The partial snapshots that a client has made since its last complete one.
@@ -43,6 +39,8 @@ pub struct PartialSnapshots {
 /// The findings about the snapshots in a repository.
 pub struct SnapshotSurvey {
     pub purges: Vec<ClientPurge>,
+    /// A note for each of the first machines whose expired snapshots are not purged.
+    pub spared: Vec<String>,
     pub partial_snapshots: Vec<PartialSnapshots>,
     pub largest: LargestConsumers,
 }
@@ -79,8 +77,12 @@ pub async fn survey_snapshots(
     let mut clients = session.operator.usage(repository).await?;
     clients.sort_by_key(|client| Reverse(client.usage.own.saturating_add(client.usage.shared)));
 
-    let mut survey =
-        SnapshotSurvey { purges: Vec::new(), partial_snapshots: Vec::new(), largest: LargestConsumers::default() };
+    let mut survey = SnapshotSurvey {
+        purges: Vec::new(),
+        spared: Vec::new(),
+        partial_snapshots: Vec::new(),
+        largest: LargestConsumers::default(),
+    };
     for client in &clients {
         let mut review = session.operator.review_snapshots(client.client, None).await?;
         if plans_purge && has_expired_snapshots(&review.snapshots.items) {
@@ -91,6 +93,9 @@ pub async fn survey_snapshots(
 
         survey.largest.add(client, &snapshots);
         survey.partial_snapshots.extend(PartialSnapshots::find(client.client, &snapshots));
+        if plans_purge && survey.spared.len() < NAMED_MAX {
+            survey.spared.extend(spared_note(client, &review, &snapshots));
+        }
         survey.purges.extend(ClientPurge::find(client, review, &snapshots));
     }
     Ok(survey)
@@ -101,6 +106,20 @@ async fn evaluate_retention(session: &OperatorSession, client: ClientId, deadlin
     let time_left = deadline.checked_sub(session.env().clock.monotonic())?;
     let review = session.operator.review_snapshots(client, Some(Vec::new()));
     tokio::time::timeout(time_left, review).await.ok()?.ok()
+}
+
+/// Says why a client's expired snapshots stay, if they do.
+pub fn spared_note(client: &NamedUsage, review: &SnapshotReview, snapshots: &[ReviewedSnapshot]) -> Option<String> {
+    if !has_expired_snapshots(snapshots) {
+        return None;
+    }
+    let stay = format!("Note: The expired snapshots of {:?} stay", client.name);
+    if let Some(pause) = &review.hold {
+        let purge = command!("nuthatch snapshot forget --client {} --forgotten --now", client.client.short());
+        return Some(format!("{stay}: {pause}. To give them up all the same, run {purge}."));
+    }
+    let is_unevaluated = snapshots.iter().all(|snapshot| snapshot.keep.is_none());
+    is_unevaluated.then(|| format!("{stay}, because retention could not be checked. Run this command again."))
 }
 
 /// The records of the snapshots that are neither forgotten nor expired.
@@ -114,17 +133,16 @@ fn kept_records(snapshots: &[ReviewedSnapshot]) -> impl Iterator<Item = &Snapsho
 impl ClientPurge {
     /// None if the client has nothing to purge.
     pub fn find(client: &NamedUsage, review: SnapshotReview, snapshots: &[ReviewedSnapshot]) -> Option<Self> {
-        let selection = ForgetSelection { forgotten: true, skips_grace: true, ..ForgetSelection::default() };
+        let spares_expired = review.hold.is_some();
+        let selection =
+            ForgetSelection { forgotten: true, spares_expired, skips_grace: true, ..ForgetSelection::default() };
         let selected = selection.apply(snapshots);
         if selected.is_empty() {
             return None;
         }
-        let has_expired = has_expired_snapshots(snapshots);
         Some(Self {
             client: client.client,
             name: client.name.clone(),
-            is_unevaluated: has_expired && snapshots.iter().all(|snapshot| snapshot.keep.is_none()),
-            retention_pause: review.hold.clone().filter(|_| has_expired),
             review,
             snapshots: selected.iter().map(|snapshot| snapshot.id).collect(),
             leaves_no_complete_snapshot: leaves_no_complete_snapshot(snapshots, &selected),

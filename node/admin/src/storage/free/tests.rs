@@ -61,8 +61,8 @@ fn snapshots_are_purged_only_if_the_milder_steps_do_not_free_enough() {
     assert!(!FreeSpacePlan::new(&measured(Vec::new()), &TrashContents::default(), None).includes(FreeingStep::Purge));
 }
 
-/// The snapshots that a purge selects while retention is paused, and the loss that its preview names.
-fn preview_purge(snapshots: &[ReviewedSnapshot]) -> (Vec<SnapshotId>, String) {
+/// The snapshots that the purge takes, and the note about those that stay.
+fn preview_purge(snapshots: &[ReviewedSnapshot], pause: Option<&str>) -> (Vec<SnapshotId>, String) {
     let client = NamedUsage {
         client: ClientId([1; 16]),
         name: "laptop".into(),
@@ -70,27 +70,28 @@ fn preview_purge(snapshots: &[ReviewedSnapshot]) -> (Vec<SnapshotId>, String) {
         usage: Default::default(),
         quota: None,
     };
-    let review = SnapshotReview { hold: Some("it was recovered".into()), ..review_of(Vec::new()) };
-    let purge = ClientPurge::find(&client, review, snapshots).unwrap();
-    let selected = purge.snapshots.clone();
-    let storage = measured(vec![Usage { stored: 500, forgotten: 200, ..Usage::default() }]);
-    let mut steps = FreeSpacePlan::new(&storage, &TrashContents::default(), None).describe_steps(false, &[purge]);
-    (selected, steps.pop().unwrap().loss)
+    let review = SnapshotReview { hold: pause.map(String::from), ..review_of(Vec::new()) };
+    let note = survey::spared_note(&client, &review, snapshots).unwrap_or_default();
+    (ClientPurge::find(&client, review, snapshots).unwrap().snapshots, note)
 }
 
 #[test]
-fn the_purge_spares_what_retention_keeps_again_and_names_a_pause() {
-    let kept_again = kept_for(KeepReason::Shared, snapshot(2, EXPIRED));
-    let (selected, loss) = preview_purge(&[snapshot(1, EXPIRED), kept_again, snapshot(3, LISTED)]);
-    assert_eq!(selected, [id(1)]);
-    assert!(loss.ends_with("the expired snapshots of \"laptop\": it was recovered."), "{loss}");
+fn the_purge_spares_what_retention_keeps_again_and_all_expired_snapshots_during_a_pause() {
+    let unkept = ReviewedSnapshot { keep: Some(Vec::new()), ..snapshot(1, EXPIRED) };
+    let snapshots =
+        [unkept, kept_for(KeepReason::Shared, snapshot(2, EXPIRED)), snapshot(3, FORGOTTEN), snapshot(4, LISTED)];
+    assert_eq!(preview_purge(&snapshots, None), (vec![id(1), id(3)], String::new()));
+
+    let (selected, note) = preview_purge(&snapshots, Some("it was recovered"));
+    assert_eq!(selected, [id(3)]);
+    assert!(note.contains("stay: it was recovered") && note.contains("--forgotten --now"), "{note}");
 }
 
 #[test]
-fn the_preview_says_when_retention_could_not_be_checked() {
-    let loss_of = |disposition| preview_purge(&[snapshot(1, disposition), snapshot(2, LISTED)]).1;
-    assert!(loss_of(EXPIRED).contains("could not be checked for \"laptop\""));
-    assert_eq!(loss_of(FORGOTTEN), "Purged snapshots cannot be undeleted.");
+fn expired_snapshots_stay_if_retention_could_not_be_checked() {
+    let (selected, note) = preview_purge(&[snapshot(1, EXPIRED), snapshot(2, FORGOTTEN), snapshot(3, LISTED)], None);
+    assert_eq!(selected, [id(2)]);
+    assert!(note.contains("could not be checked"), "{note}");
 }
 
 #[test]

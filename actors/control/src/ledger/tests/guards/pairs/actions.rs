@@ -119,7 +119,8 @@ impl Action {
                 if !scene.has(State::LongerRule) {
                     scene.apply_retention();
                 }
-                named = forget(scene, &ForgetSelection { forgotten: true, ..at_once });
+                let spares_expired = scene.history(&[]).pause_reason.is_some();
+                named = forget(scene, &ForgetSelection { forgotten: true, spares_expired, ..at_once });
             }
             Self::ShortenRule => named = change_policy(scene, "keep_last=1"),
             Self::DisableHolds => named = change_policy(scene, "retention_holds=false"),

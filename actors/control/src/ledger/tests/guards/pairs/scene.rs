@@ -218,7 +218,7 @@ impl Scene {
         self.in_primary.iter().map(|sequence| self.site.snapshot(*sequence)).collect()
     }
 
-    fn history(&self, overrides: &[(String, String)]) -> RetentionHistory {
+    pub fn history(&self, overrides: &[(String, String)]) -> RetentionHistory {
         RetentionHistory::of((&self.site.records, &self.site.ledger), &client(0), overrides, self.site.now()).unwrap()
     }
 

@@ -116,14 +116,14 @@ fn prune(state: State) -> Verdict {
     }
 }
 
-/// The preview counts the snapshots of each machine. It names a pause of retention, which does not limit the command.
+/// The preview counts the snapshots of each machine.
 #[rustfmt::skip]
 fn free_storage(state: State) -> Verdict {
     match state {
         Pin | Hold | Unmeasured | Import | OtherJob | RemovedJob | LastOfSeries | LongerRule | LegalHold
         | Share | UnfinishedRecovery | DamagedSuccessor | ForgottenSuccessor | RunningBackup | UncopiedRewrite
-        | RecentPromotion | PrunedBeforePromotion | JobPrunedBeforePromotion => Spared,
-        RecentRecovery | Clones | LaggingCopy | DamagedReplacement | RecentRebuild => Named,
+        | RecentRecovery | Clones | RecentPromotion | PrunedBeforePromotion | JobPrunedBeforePromotion => Spared,
+        LaggingCopy | DamagedReplacement | RecentRebuild => Named,
         ObjectLock => LOCKED_SPACE_STAYS,
     }
 }
