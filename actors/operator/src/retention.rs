@@ -7,7 +7,9 @@ use protocol::{
     job::JobName,
     limits,
     record::{AcceptedImports, Payload, Record, ReleasedHolds, Storage, Subject},
-    replicated::{Attest, DispositionAction, DispositionStatement, PruneAction, PruneStatement, cluster_version},
+    replicated::{
+        Attest, DispositionAction, DispositionStatement, PruneAction, PruneStatement, SnapshotRecord, cluster_version,
+    },
     wire,
 };
 
@@ -133,6 +135,20 @@ impl Operator {
         let all = actors_net::listings::list_attests(&self.link, false).await?;
         let found = all.into_iter().find(|result| (result.client, result.repository) == (client, repository));
         Ok(found.map(|result| result.attest).unwrap_or_default())
+    }
+
+    /// The listed snapshots that lack data in the primary of a storage.
+    #[env::boxed]
+    pub async fn damaged_snapshots(&self, repository: RepositoryId) -> Result<Vec<SnapshotRecord>, Failure> {
+        let mut damaged = Vec::new();
+        for result in actors_net::listings::list_attests(&self.link, true).await? {
+            if result.repository == repository {
+                let mut snapshots = self.snapshots(result.client).await?;
+                snapshots.retain(|record| result.attest.lacking.iter().any(|lacking| lacking.snapshot == record.id));
+                damaged.extend(snapshots);
+            }
+        }
+        Ok(damaged)
     }
 
     /// Lets retention apply to a client's imports up to the one under the lease `through`.

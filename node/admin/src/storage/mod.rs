@@ -20,6 +20,8 @@ use node_session::{
     terminal::output::CommandOutput,
 };
 
+pub use self::free::check_roster_needs_no_trash;
+
 /// Add, check, copy and prune object storage.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "the help is the documentation of each variant's arguments")]

@@ -1,5 +1,7 @@
 //! `storage copy remove`, which makes the cluster stop using a copy.
 
+use control::copies::CopyContents;
+use node_host::human;
 use node_session::{
     command,
     error::CliError,
@@ -60,12 +62,22 @@ pub async fn run(args: CopyRemoveArgs, output: CommandOutput) -> Result<(), CliE
             would.push(format!("leave the storage {:?} without a copy", storage.name));
         }
         // A promotion gives both locations the same date.
-        let round = session.operator.location_state(storage.repository, copy.slot).await?.round;
+        let state = session.operator.location_state(storage.repository, copy.slot).await?;
         let was_primary = copy.since == primary.since;
-        if was_primary && round.is_none_or(|round| round.ended < copy.since) {
+        if was_primary && state.round.is_none_or(|round| round.ended < copy.since) {
             output.note(&format!(
                 "Warning: No round has finished since {name:?} was the primary, so it may have backups that are \
                  nowhere else. While it is a copy, {} fetches them.",
+                command!("nuthatch storage copy run {}", name)
+            ));
+        }
+        let contents = CopyContents::of(&state);
+        let mut rescuable = session.operator.damaged_snapshots(storage.repository).await?;
+        rescuable.retain(|snapshot| contents.restorability(snapshot, snapshot.at).is_possible());
+        if !rescuable.is_empty() {
+            output.note(&format!(
+                "Warning: The primary lacks data of {} that {name:?} may have whole. While it is a copy, {} repairs that.",
+                human::counted(rescuable.len() as u64, "snapshot"),
                 command!("nuthatch storage copy run {}", name)
             ));
         }

@@ -10,6 +10,7 @@ mod unfinished;
 
 use std::path::PathBuf;
 
+use actors_operator::ClusterRoster;
 use control::prune::freeing::FreeingStep;
 use node_host::human;
 use node_session::{
@@ -218,13 +219,17 @@ pub(super) async fn measure_safely(
     stops_at_damage: bool,
     output: CommandOutput,
 ) -> Result<StoragePruning, CliError> {
-    let roster = session.operator.roster().await?;
-    let issues: Vec<HealthIssue> = roster.statuses().flat_map(|(_, status)| status.health_issues()).collect();
-    let suspect_counts: Vec<u64> = roster.statuses().map(|(_, status)| status.suspect_objects).collect();
-    check_trash_is_unneeded(issues, &suspect_counts, stops_at_damage)?;
+    check_roster_needs_no_trash(&session.operator.roster().await?, stops_at_damage)?;
     let measured = usage::measure(session, repository, options, output).await?;
     check_prune_is_unblocked(&measured)?;
     Ok(measured)
+}
+
+/// Fails if the orchestrators' reports show that deleted objects may be needed again.
+pub fn check_roster_needs_no_trash(roster: &ClusterRoster, stops_at_damage: bool) -> Result<(), CliError> {
+    let issues: Vec<HealthIssue> = roster.statuses().flat_map(|(_, status)| status.health_issues()).collect();
+    let suspect_counts: Vec<u64> = roster.statuses().map(|(_, status)| status.suspect_objects).collect();
+    check_trash_is_unneeded(issues, &suspect_counts, stops_at_damage)
 }
 
 fn check_prune_is_unblocked(measured: &StoragePruning) -> Result<(), CliError> {

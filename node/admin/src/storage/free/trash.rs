@@ -96,7 +96,8 @@ impl LocalTrash {
     async fn run_empty_trash(&self, flags: &[&str]) -> Result<Value, CliError> {
         let failed = |error: io::Error| CliError::file("run", Path::new("nuthatch"), &error);
         let mut command = tokio::process::Command::new(std::env::current_exe().map_err(failed)?);
-        command.args(["node", "empty-trash", "--json", "--config"]).arg(&self.config).args(flags);
+        // The callers have asked the cluster about damage themselves.
+        command.args(["node", "empty-trash", "--irreversible", "--json", "--config"]).arg(&self.config).args(flags);
         let finished = command.output().await.map_err(failed)?;
         let answer: Value = serde_json::from_slice(&finished.stdout).unwrap_or_default();
         if finished.status.success() && answer["bytes"].is_u64() {

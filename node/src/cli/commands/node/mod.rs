@@ -38,7 +38,7 @@ pub async fn run(command: NodeCommand, output: CommandOutput) -> Result<CommandE
         #[cfg(target_os = "linux")]
         NodeCommand::Vouch(args) => vouch::run(args, output).await?,
         #[cfg(target_os = "linux")]
-        NodeCommand::EmptyTrash(args) => trash::empty(&args, output)?,
+        NodeCommand::EmptyTrash(args) => trash::empty(&args, output).await?,
         #[cfg(target_os = "linux")]
         NodeCommand::RestoreTrash(args) => trash::restore(&args, output)?,
     }

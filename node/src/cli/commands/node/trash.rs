@@ -4,10 +4,12 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use env::Clock as _;
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
+use node_admin::storage::check_roster_needs_no_trash;
 use node_host::{SystemClock, human, remote_fs};
 use node_s3::server::{
     trash,
@@ -17,8 +19,9 @@ use node_session::{
     command,
     error::CliError,
     lookup::choose,
-    options::since::SinceArgs,
+    options::{args::HomeArgs, since::SinceArgs},
     render::trash::{amount, reindex_advice},
+    session::OperatorSession,
     settings::NodeSettings,
     systemd::STORAGE_CONFIG,
     terminal::{json_help, output::CommandOutput},
@@ -26,12 +29,18 @@ use node_session::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
+/// The time for which the cluster is asked about damage. A full disk may be the reason why it does not answer.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
+const UNASKED_WARNING: &str = "Warning: The cluster could not be asked from here. If its status reports missing objects, \
+    the trash may have the only copy of them.";
+
 /// Permanently remove the objects in the built-in storage's trash.
 ///
 /// The built-in storage keeps deleted objects for 14 days of running time. This command
 /// frees their space at once, after which earlier prunes can no longer be undone.
 /// Run it on the storage's machine, as root or as the storage's
-/// user. The storage can keep running.
+/// user. The storage can keep running. With an admin's key on this machine, it first asks the cluster, and stops if
+/// objects are missing that the trash may hold.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<choose::PreviewJson<EmptyTrashReport>>("\
 Example:
@@ -43,9 +52,14 @@ pub struct EmptyTrashArgs {
     /// Remove only the objects of the repository at this location. Default: those of all repositories.
     #[arg(long, value_name = "BUCKET/PREFIX")]
     only: Option<String>,
+    /// Do not ask the cluster whether objects are missing that the trash may hold.
+    #[arg(long)]
+    irreversible: bool,
     /// Empty the trash instead of showing a preview.
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    home: HomeArgs,
 }
 
 /// Restore objects from the built-in storage's trash.
@@ -95,8 +109,19 @@ struct RestoreTrashReport {
 }
 
 /// `node empty-trash`.
-pub fn empty(args: &EmptyTrashArgs, output: CommandOutput) -> Result<(), CliError> {
+pub async fn empty(args: &EmptyTrashArgs, output: CommandOutput) -> Result<(), CliError> {
+    // Entering the storage gives up the right to read the admin's key, so the cluster is asked first.
+    let verdict = if args.irreversible { Some(Ok(())) } else { ask_cluster(&args.home).await };
     let directory = enter_storage(&args.config)?;
+    let data = trash::measure_backup_data(Path::new("."), args.only.as_deref())
+        .map_err(|error| storage_error("read the trash in", &directory, &error))?;
+    if data.objects > 0 {
+        match verdict {
+            Some(verdict) => verdict?,
+            None => output.note(UNASKED_WARNING),
+        }
+    }
+
     let emptied = trash::empty_locations(Path::new("."), args.only.as_deref(), !args.yes)
         .map_err(|error| storage_error("empty the trash in", &directory, &error))?;
     let TrashStats { objects, bytes } = emptied.values().copied().sum();
@@ -114,8 +139,6 @@ pub fn empty(args: &EmptyTrashArgs, output: CommandOutput) -> Result<(), CliErro
     };
     let would: Vec<String> = report.locations.iter().map(describe).collect();
     if objects > 0 && !args.yes {
-        let data = trash::measure_backup_data(Path::new("."), args.only.as_deref())
-            .map_err(|error| storage_error("read the trash in", &directory, &error))?;
         output.note(&contents_note(data));
     }
     if objects == 0 {
@@ -127,6 +150,20 @@ pub fn empty(args: &EmptyTrashArgs, output: CommandOutput) -> Result<(), CliErro
         output.result(report, || format!("Removed {} from the trash.", amount(objects, bytes)));
     }
     Ok(())
+}
+
+/// Whether the cluster can do without deleted objects. None if there is no admin's key here, or no answer.
+async fn ask_cluster(home: &HomeArgs) -> Option<Result<(), CliError>> {
+    let asked = OperatorSession::with(home, async |session| {
+        Ok(tokio::time::timeout(CLUSTER_TIMEOUT, session.operator.roster()).await)
+    });
+    let roster = asked.await.ok()?.ok()?.ok()?;
+    Some(check_roster_needs_no_trash(&roster, true).map_err(|refusal| {
+        refusal.hint(format!(
+            "Nothing was removed. {} brings deleted objects back. To give them up, add --irreversible.",
+            command!("nuthatch node restore-trash")
+        ))
+    }))
 }
 
 /// Confirms an erasure, or refutes it. The trash alone cannot, because replaced ledger backups keep arriving in it.

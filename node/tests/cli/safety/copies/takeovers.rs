@@ -6,6 +6,7 @@ use super::Sites;
 use crate::{
     safety::retention::admin,
     support::{
+        agent::eventually,
         fleet::{Node, nuthatch, put, run},
         host::split_line,
         trees::{files_below, put_small_files},
@@ -177,4 +178,33 @@ fn a_listed_snapshot_without_its_commit_lets_no_prune_take_the_others_of_a_promo
     fs::remove_file(commit.unwrap()).unwrap();
     let stopped = admin(&sites.fleet, "storage prune --now");
     stopped.fails(1, "invalid", &["only forgotten snapshots", &forgotten.as_str().unwrap()[..8]]);
+}
+
+#[test]
+#[ignore = "variation"]
+fn damage_stops_emptying_the_trash_and_warns_of_removing_a_copy() {
+    let mut sites = Sites::new();
+    let pruned = sites.back_up(1);
+    sites.back_up(2);
+    admin(&sites.fleet, &format!("snapshot forget --client a {} --now --yes", pruned.as_str().unwrap())).well();
+    admin(&sites.fleet, "storage prune --now --max-unused 0").well();
+    sites.fill_copy();
+    sites.far.kill();
+    let fleet = &sites.fleet;
+    let empty =
+        |options: &str| admin(fleet, &format!("node empty-trash --config {}{options}", fleet.file("storage.toml")));
+    let warns_of_removal = || format!("{:?}", sites.copy("remove far")).contains("may have whole");
+    assert!(empty("").well()["objects"].as_u64() > Some(0));
+    assert!(!warns_of_removal());
+
+    for object in files_below(&fleet.path("storage/objects/buckets")) {
+        if object.to_string_lossy().contains("/pack/") {
+            fs::remove_file(object).unwrap();
+        }
+    }
+    assert_ne!(admin(fleet, "storage prune --now").code, 0);
+    eventually(warns_of_removal, |warns| *warns);
+    let refused = empty(" --yes");
+    assert!(refused.code == 1 && refused.stdout.contains("--irreversible"), "{refused:?}");
+    assert!(empty(" --yes --irreversible").well()["objects"].as_u64() > Some(0));
 }

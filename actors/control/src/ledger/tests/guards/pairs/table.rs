@@ -61,6 +61,10 @@ const FULL_COPY_WARNS: Verdict =
     tested_in!("node/tests/cli/cures/disks.rs", advice_cures_a_formatted_a_full_and_a_small_disk);
 const DAMAGE_STOPS_FREEING: Verdict =
     tested_in!("node/admin/src/storage/free/tests.rs", the_trash_stays_while_any_orchestrator_has_a_suspect_object);
+const DAMAGE_IS_NAMED: Verdict = tested_in!(
+    "node/tests/cli/safety/copies/takeovers.rs",
+    damage_stops_emptying_the_trash_and_warns_of_removing_a_copy
+);
 
 pub fn verdict(action: Action, state: State) -> Verdict {
     match action {
@@ -298,9 +302,7 @@ fn remove_copy(state: State) -> Verdict {
         | Share | UnfinishedRecovery | RecentRecovery | Clones | ForgottenSuccessor | RunningBackup
         | RecentPromotion | PrunedBeforePromotion | JobPrunedBeforePromotion => Spared,
         LaggingCopy | UncopiedRewrite | RecentRebuild => Named,
-        DamagedSuccessor | DamagedReplacement => {
-            Untested("the preview does not name the snapshots that are whole only in the copy")
-        }
+        DamagedSuccessor | DamagedReplacement => DAMAGE_IS_NAMED,
         ObjectLock => LEDGER_ONLY,
     }
 }
@@ -340,9 +342,7 @@ fn empty_trash(state: State) -> Verdict {
         | UncopiedRewrite | RecentRebuild | RecentPromotion | PrunedBeforePromotion | JobPrunedBeforePromotion => {
             Impossible("the trash holds only deleted objects, so the state has met the prune that deleted them")
         }
-        DamagedSuccessor | DamagedReplacement => {
-            Untested("the command cannot ask the cluster whether a snapshot needs the trash")
-        }
+        DamagedSuccessor | DamagedReplacement => DAMAGE_IS_NAMED,
         ObjectLock => Impossible("a built-in storage has no Object Lock"),
     }
 }
