@@ -110,9 +110,9 @@ impl Machine {
     }
 
     pub fn release(&mut self) {
-        let through = self.ledger.newest_complete_backup(&client(0)).unwrap().commit.lease;
-        let released = ReleasedHolds { client: client(0), through, more: Default::default() };
-        self.records.insert(record(ADMINS[0], 1, Payload::ReleasedHolds(released)));
+        let newest = &self.ledger.newest_complete_backup(&client(0)).unwrap().commit;
+        let released = ReleasedHolds { client: client(0), through: newest.lease, more: Default::default() };
+        self.records.insert(record(ADMINS[0], newest.sequence, Payload::ReleasedHolds(released)));
     }
 
     fn is_reported(&self) -> bool {
