@@ -27,7 +27,8 @@ const EVIDENCE_FILE: &str = "rolled-back";
 /// The delays between two attempts to check a storage. The first is short, because it may be starting too.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
-/// The timeout for one attempt. It allows for the listing of a million commits.
+/// The timeout for one attempt. It allows for the listing of a million commits. A slower storage is not checked,
+/// because it would block all backups for ever.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time for which a read waits for the check. A copy can serve it while the primary is down.
 const READ_DELAY_MAX: Duration = Duration::from_secs(2);
@@ -66,7 +67,13 @@ pub async fn rule_out(context: &Context, repository: &RepositoryId) -> Result<()
                 context.records.set().read().winner(&Subject::Storage(*repository)).map(|record| *record.hash());
             let search = find_evidence(context, repository, record == check.record_at_start);
             let found = tokio::time::timeout(ATTEMPT_TIMEOUT, search).await;
-            if let Some(evidence) = found.map_err(|_| Failure::retry("the listing of the storage timed out"))?? {
+            let found = found.unwrap_or_else(|_| {
+                tracing::warn!(
+                    "the listing of a storage takes too long, so a rollback of this server is not ruled out"
+                );
+                Ok(None)
+            });
+            if let Some(evidence) = found? {
                 record_evidence(context, evidence);
             }
             *is_done = true;

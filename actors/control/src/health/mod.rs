@@ -137,7 +137,7 @@ impl HealthJudge {
         issues.extend(machine.too_many_jobs_issue());
         issues.extend(machine.outdated_issue());
         issues.extend(machine.nothing_scheduled_issue());
-        issues.extend(machine.reported_issues());
+        issues.extend(machine.reported_issues(records));
         issues.extend(machine.check_issue(ledger));
         issues.extend(machine.missing_kit_issue(records, ledger));
         issues.extend(machine.left_escrow_issue(records, ledger));

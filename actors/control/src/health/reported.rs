@@ -13,7 +13,7 @@ use crate::{
 
 impl MachineFacts<'_> {
     /// The health issues that come from the client's own report.
-    pub(super) fn reported_issues(&self) -> Vec<HealthIssue> {
+    pub(super) fn reported_issues(&self, records: &crate::RecordSet) -> Vec<HealthIssue> {
         let Some(report) = self.report else { return Vec::new() };
         let mut issues = Vec::new();
         let torn = report.torn_files();
@@ -54,7 +54,8 @@ impl MachineFacts<'_> {
         if let Some(until) = report.paused.filter(|until| *until > self.now) {
             issues.push(machines::paused(&self.command_argument(), until));
         }
-        if report.is_ahead_of_server() {
+        // Several orchestrators notice a rollback by themselves, so such a report can only be false.
+        if report.is_ahead_of_server() && records.roster().len() <= 1 {
             issues.push(machines::ahead_of_server());
         }
         if let Some(loss) = report.policy_loss() {

@@ -244,7 +244,6 @@ pub fn version(text: &str) -> Result<Option<Version>, String> {
     (text != "none").then(|| text.parse()).transpose().map_err(|_| "write a version like 1.2.0, or none".into())
 }
 
-/// The count of a retention rule.
 pub fn revision(text: &str) -> Result<Option<u64>, String> {
     if text == "none" {
         return Ok(None);
@@ -252,6 +251,7 @@ pub fn revision(text: &str) -> Result<Option<u64>, String> {
     text.parse().map(Some).map_err(|_| "write the number of a revision, or none".into())
 }
 
+/// The count of a retention rule.
 pub fn keep_count(text: &str) -> Result<u32, String> {
     match text.to_ascii_lowercase().as_str() {
         "unlimited" => Ok(u32::MAX),

@@ -60,7 +60,7 @@ pub(crate) fn with_rollback_cure(problem: ProblemText) -> HealthIssue {
     problem
         .step(format!("Run {} on the server.", Cure::RebuildInPlace))
         .otherwise(format!(
-            "If `setup` did not make the server, start it with an empty data directory, and run {}.",
+            "If `setup` did not make the server or its storage has moved, start it with an empty data directory, and run {}.",
             Cure::Rebuild
         ))
         .into_issue(IssueKind::RolledBack)

@@ -69,18 +69,23 @@ pub async fn retire_orchestrator(
     opening::stop_running_server(state, home).await?;
     let _lock = server::lock_stopped(state)?;
     let retired = state.data_dir.join(format!("{RETIRED_PREFIX}{}", remains.incarnation));
-    move_orchestrator_files(&state.data_dir, &retired).map_err(|error| CliError::file("write to", &retired, &error))?;
+    let spared: Vec<&Path> = state.directory.as_deref().into_iter().chain([home]).collect();
+    move_orchestrator_files(&state.data_dir, &retired, &spared)
+        .map_err(|error| CliError::file("write to", &retired, &error))?;
     output.note(&format!("Note: The server's old state is in {}. Delete it once backups work.", retired.display()));
     Ok(())
 }
 
-fn move_orchestrator_files(data_dir: &Path, retired: &Path) -> io::Result<()> {
+/// Leaves the `spared` directories and any storage in place, because the user is told to delete what is moved.
+fn move_orchestrator_files(data_dir: &Path, retired: &Path, spared: &[&Path]) -> io::Result<()> {
     fs::create_dir_all(retired)?;
     for entry in fs::read_dir(data_dir)?.collect::<io::Result<Vec<_>>>()? {
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_kept = [STORAGE_ID_FILE, actors_client::state::NODE_LOCK.name].contains(&name.as_str());
-        if !is_kept && !name.starts_with(RETIRED_PREFIX) {
-            fs::rename(entry.path(), retired.join(name))?;
+        let path = entry.path();
+        let has_user_data = path.join("buckets").exists() || spared.iter().any(|spared| spared.starts_with(&path));
+        if !is_kept && !has_user_data && !name.starts_with(RETIRED_PREFIX) {
+            fs::rename(path, retired.join(name))?;
         }
     }
     // The record of the rebuild must not outlive these moves in a power cut.
@@ -94,4 +99,20 @@ pub fn print_next_steps(remains: &RecoveredCluster, output: CommandOutput) {
         human::time(remains.backed_up_at)
     ));
     rebuild::print_client_steps(remains, output);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_storage_inside_the_data_directory_stays_in_place() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| data_dir.path().join(name);
+        for directory in ["objects/buckets", "disks/one", "tree-cache"] {
+            fs::create_dir_all(path(directory)).unwrap();
+        }
+        move_orchestrator_files(data_dir.path(), &path("before-rebuild-1"), &[&path("disks/one")]).unwrap();
+        assert_eq!(["objects", "disks", "tree-cache"].map(|name| path(name).exists()), [true, true, false]);
+    }
 }
