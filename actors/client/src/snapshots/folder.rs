@@ -170,7 +170,9 @@ impl FolderSearch<'_> {
         candidates.retain(|record| !covers_all || !is_older(record) || record.repository == self.selected.repository);
 
         let roots: Vec<PathBuf> = wanted.roots().map(PathBuf::from).collect();
-        let requested_jobs = Vec::from_iter(self.selected.commit.series.job());
+        // The advice for a hold promises the held job's files, also if that job waits for a disk.
+        let held = candidates.iter().filter(|record| self.filter.is_last_good && record.is_held_for_loss());
+        let requested_jobs = held.chain([self.selected]).filter_map(|record| record.commit.series.job()).collect();
         let is_first_chosen = self.reach == FolderReach::Completed;
         let search = StateSearch { newest_first: &candidates, is_first_chosen, requested_jobs, folders: Some(&roots) };
         let found = search.run(reader).await?;

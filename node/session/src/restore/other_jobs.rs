@@ -13,7 +13,7 @@ use protocol::{
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
-use repo::{RepoError, RepoErrorKind};
+use repo::{PathRegion, RepoError, RepoErrorKind};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -91,8 +91,12 @@ impl ResolvedFolders {
         let mut unread = FolderState::default();
         if is_whole {
             state = search.run(&mut **reader).await;
-            // The newer snapshot is now a part.
-            selection.cautions.retain(|caution| !matches!(caution, SnapshotCaution::PathPartlyInNewer(_)));
+            // A newer snapshot that has become a part is not passed over.
+            let is_part = |id| state.parts.iter().chain(&state.left_out).any(|part| part.record.id == id);
+            selection.cautions.retain(|caution| match caution {
+                SnapshotCaution::PathPartlyInNewer(older) => !is_part(older.newer),
+                _ => true,
+            });
             selection.cautions.append(&mut state.cautions);
         } else if records.iter().any(|other| !is_same_job(other, selected)) {
             unread.moment = search.moment(&**reader);
@@ -108,7 +112,10 @@ impl ResolvedFolders {
         }
 
         let selected = session.cautions.accept(selection, &address.snapshot);
-        let snapshot = state.take_only_part().unwrap_or(selected);
+        let snapshot = state.take_only_part().unwrap_or_else(|| selected.clone());
+        if snapshot.id != selected.id && is_same_job(&snapshot, &selected) {
+            session.cautions.show_worded(filled_warning(&selected, &snapshot));
+        }
         Ok(Self { snapshot, folders, is_whole, state, unread })
     }
 
@@ -165,8 +172,9 @@ pub fn state_warnings(state: &FolderState) -> Vec<CautionWording> {
 }
 
 fn named_paths(part: &StateLayer) -> String {
-    let mut named: Vec<String> = part.region.roots().take(PATHS_NAMED_MAX).map(safe_path).collect();
-    let rest = part.region.roots().count() - named.len();
+    let outermost = PathRegion::of(part.region.roots().map(PathBuf::from));
+    let mut named: Vec<String> = outermost.roots().take(PATHS_NAMED_MAX).map(safe_path).collect();
+    let rest = outermost.roots().count() - named.len();
     if rest > 0 {
         named.push(human::counted(rest as u64, "more path"));
     }
@@ -195,6 +203,17 @@ pub fn lacking_warning(part: &StateLayer) -> CautionWording {
     CautionWording { kind: "part_in_other_job", level: CautionLevel::Warning, text, alternative: Some(part.record.id) }
 }
 
+/// The warning for a folder that is taken from an older snapshot as a whole, because its disk may have been missing.
+fn filled_warning(empty: &SnapshotRecord, older: &SnapshotRecord) -> CautionWording {
+    let text = format!(
+        "Snapshot {} found this folder empty or unreadable, so its files come from snapshot {} from {}.",
+        empty.id.short(),
+        older.id.short(),
+        human::time(older.taken_at())
+    );
+    CautionWording { kind: "emptied", level: CautionLevel::Warning, text, alternative: None }
+}
+
 /// The warning for a search that has failed.
 fn unchecked_warning(error: &RepoError) -> CautionWording {
     let text = format!(
@@ -210,6 +229,11 @@ pub fn exact_paths(part: &StateLayer, start: &Path) -> Option<Vec<PathBuf>> {
     if part.region.roots().any(|root| part.region.has_border_below(root)) {
         return None;
     }
+    paths_of_roots(part, start)
+}
+
+/// The paths below `start` at which a part begins, unless there are too many.
+fn paths_of_roots(part: &StateLayer, start: &Path) -> Option<Vec<PathBuf>> {
     let depth = start.components().count();
     let roots = part.region.roots().filter(|root| *root != start).take(PATHS_ADVISED_MAX + 1);
     let paths: Vec<PathBuf> = roots.map(|root| root.components().skip(depth).collect()).collect();
@@ -235,22 +259,35 @@ pub struct RepeatedRestore<'a> {
 impl RepeatedRestore<'_> {
     /// Warns of a part of `state` that is left out, and gives the command that adds it.
     pub fn warn_of(&self, session: &ReaderSession, state: &FolderState, part: &StateLayer) {
-        let id = part.record.id.short();
+        let start = self.start.unwrap_or(Path::new("/"));
+        let mut snapshot = part.record.id.short().to_string();
+        let mut paths = exact_paths(part, start);
+        let mut at = None;
+        // An id would also select the paths of other snapshots inside the part, whereas `latest` tells them apart.
+        if paths.is_none() && !part.region.contains(start) {
+            paths = paths_of_roots(part, start);
+            if paths.is_some() {
+                snapshot = "latest".into();
+                at = moment::at_value(state.moment);
+            }
+        }
+
         let target = ShellWord::path(self.target);
         let mut restore = match self.start {
-            Some(start) => command!("nuthatch restore {}:{} {}", id, ShellWord::path(start), target),
-            None => command!("nuthatch restore {} {}", id, target),
+            Some(start) => command!("nuthatch restore {}:{} {}", snapshot, ShellWord::path(start), target),
+            None => command!("nuthatch restore {} {}", snapshot, target),
         };
-        let start = self.start.unwrap_or(Path::new("/"));
-        let exact = exact_paths(part, start);
-        // An inexact command also selects the paths of newer snapshots, so it must not replace or delete anything.
-        let overwrite = if exact.is_some() { self.overwrite } else { OverwriteMode::Never };
-        let caveat = if exact.is_some() { "" } else { " That keeps existing files, and may bring back deleted ones." };
-        if self.deletes && exact.is_some() {
+        // Without those paths, the command selects more than the part, so it must not replace or delete anything.
+        let overwrite = if paths.is_some() { self.overwrite } else { OverwriteMode::Never };
+        let caveat = if paths.is_some() { "" } else { " That keeps existing files, and may bring back deleted ones." };
+        if self.deletes && paths.is_some() {
             restore = restore.words("--delete");
         }
-        for path in exact.unwrap_or_else(|| state.folders_of(part, start)) {
+        for path in paths.unwrap_or_else(|| state.folders_of(part, start)) {
             restore = restore.words("--path").arg(ShellWord::path(&path));
+        }
+        if let Some(value) = at {
+            restore = restore.words("--at").arg(value);
         }
         for (option, patterns) in [("--include", self.include), ("--exclude", self.exclude)] {
             for pattern in patterns {

@@ -128,6 +128,7 @@ pub async fn refuse_collisions(
     let more = if cancel.is_cancelled() { " and more" } else { "" };
     Err(CliError::invalid(format!("{target} is not empty, and the restore would replace {collisions}{more}")).hint(
         "Restore to another directory, or add --overwrite if-changed to replace files that differ or --overwrite never \
-         to keep them. To resume an interrupted restore, use if-changed and name the snapshot by its id.",
+         to keep them. To resume an interrupted restore, use if-changed, and add --at with the time at which it \
+         began if a backup has run since.",
     ))
 }

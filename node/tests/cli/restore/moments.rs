@@ -10,7 +10,7 @@ use crate::{
     support::{
         agent::eventually,
         fleet::{Fleet, nuthatch, put, run},
-        host::isolated,
+        host::{isolated, split_line},
         trees::{assert_same_content, copy_tree, files_below, noise, put_noise, restored_path},
     },
     web::fleet_page::Web,
@@ -124,6 +124,12 @@ fn restore_says_what_its_moment_lacks() {
     assert!(emptied["cautions"][0]["message"].as_str().unwrap().contains(&format!("with {}:", &with_music[..8])));
     assert_eq!(restore(&with_music, "source/music", "music")["files"], 1);
 
+    // An empty source may be a missing disk, so the restore takes the earlier files, and says so.
+    fs::rename(fleet.path("source/shop/orders"), fleet.path("orders")).unwrap();
+    fleet.client("a", &["backup", "--job", "shop"]);
+    let filled = restore("latest", "source/shop", "shop");
+    assert!(kinds(&filled).contains(&"path_partly_in_newer") && filled["files"] == 1, "{filled}");
+
     assert_eq!(kinds(&restore("latest~1", "source", "before")), ["job_absent"]);
 
     // A deleted folder has the state in which any job last saw it.
@@ -157,6 +163,7 @@ fn newer_job_inside_a_folder_is_downloaded_once_and_spared_by_delete() {
     command.args(["web", "--json", "--home", &fleet.file("none"), "--data-dir", &fleet.file("a")]);
     let web = Web::start_my_backups(command);
     let source = fleet.file("source");
+    web.get(&format!("/restore?snapshot={main}&path={source}")).is(200, &["The job shop has its own of"]);
     let archive = web.get(&format!("/restore/download/tar?snapshot={main}&path={source}&pick=work"));
     assert_eq!(["work/\0", "work/added\0"].map(|name| archive.body.matches(name).count()), [1, 1]);
 
@@ -168,4 +175,18 @@ fn newer_job_inside_a_folder_is_downloaded_once_and_spared_by_delete() {
     assert_eq!((done.code, kinds(&done.json())), (3, vec!["part_in_other_job"; 2]));
     let exists = |name: &str| fleet.path("source").join(name).exists();
     assert_eq!(["extra", "work/extra", "work/added", "shop/orders"].map(exists), [false, true, true, true]);
+
+    // The advice for a job with another's files inside it repairs that job's part, and spares those files.
+    fleet.set("cluster", &["--job", "hourly", "exclude+=*.psd"]);
+    put(&fleet.path("source/work/poster.psd"), "old");
+    back_up(&fleet, "main");
+    back_up(&fleet, "hourly");
+    for name in ["source/work/note", "source/work/junk", "source/work/poster.psd"] {
+        put(&fleet.path(name), "changed");
+    }
+    let done = fleet.client("a", &["restore", &address, &source, "--overwrite", "always", "--delete", "--yes"]).json();
+    let advice = done["cautions"][0]["message"].as_str().unwrap().split('`').nth(1).unwrap().replace('\'', "");
+    assert_eq!(run(nuthatch().args(&split_line(&advice)[1..]).arg("--yes")).code, 3, "{advice}");
+    let read = |name: &str| fs::read_to_string(fleet.path("source/work").join(name)).ok();
+    assert_eq!(["note", "junk", "poster.psd"].map(read), [Some("old".into()), None, Some("old".into())]);
 }

@@ -11,6 +11,7 @@ use axum::{
 use control::snapshots::has_named_job;
 use node_formats::archive::ArchiveFormat;
 use node_host::{human, text::safe_path};
+use node_session::selection::{CautionLevel, CautionWording};
 use protocol::{
     codec::blob::Blob,
     format::tree::{Directory, Entry, EntryContent},
@@ -132,7 +133,8 @@ pub(super) async fn show(
     // The first page of a snapshot stands for all of it, also for sources that it has lost.
     let focus = (!address.path.is_empty()).then_some(&*path);
     let is_first_page = address.snapshot.is_empty() && focus.is_none() && listed.can_be_latest();
-    let frame = if is_first_page { state.frame_of_all().await? } else { state.frame_of(&id, focus).await? };
+    let mut frame = if is_first_page { state.frame_of_all().await? } else { state.frame_of(&id, focus).await? };
+    frame.notices.extend(other_job_notices(&state.catalog.snapshots(), &listed, &path));
     render(&FolderPage {
         frame: RestoreFrame { has_focus: focus.is_none(), ..frame },
         shows_hidden: address.hidden,
@@ -145,6 +147,26 @@ pub(super) async fn show(
         commands,
         page,
     })
+}
+
+/// Names the other jobs that back up something below the folder, because its list shows only one snapshot.
+fn other_job_notices(all: &[ListedSnapshot], shown: &ListedSnapshot, folder: &Path) -> Vec<display::CautionNotice> {
+    let mut seen_jobs = BTreeSet::from([shown.record.commit.series.job()]);
+    let mut notices = Vec::new();
+    for listed in all.iter().rev().filter(|listed| listed.can_be_latest() && !listed.record.is_after_loss()) {
+        let Ok(snapshot) = &listed.contents else { continue };
+        if !seen_jobs.insert(listed.record.commit.series.job()) {
+            continue;
+        }
+        let source = repo::sources(snapshot).find(|source| source.starts_with(folder));
+        if let Some((source, job)) = source.zip(actors_client::snapshots::job_of(snapshot)) {
+            let text = format!("This list shows one snapshot. The job {job} has its own of {}.", safe_path(&source));
+            let alternative = Some(listed.record.id);
+            let wording = CautionWording { kind: "part_in_other_job", level: CautionLevel::Note, text, alternative };
+            notices.push(display::caution_notice(wording, Some(folder)));
+        }
+    }
+    notices
 }
 
 /// Lists the page of a folder that `address` asks for.

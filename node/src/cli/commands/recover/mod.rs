@@ -272,7 +272,7 @@ fn missing_files_caveat(larger_snapshots: &[SnapshotId], plan: &RecoveryPlan) ->
     let mut text = String::new();
     if !larger_snapshots.is_empty() {
         let ids: Vec<String> = larger_snapshots.iter().map(|id| id.short().to_string()).collect();
-        text += &format!(" Files may be missing: see the warning above about snapshot {}.", ids.join(", "));
+        text += &format!(" Files may be missing or replaced: see the warning above about snapshot {}.", ids.join(", "));
     }
     if !plan.jobs_left_out.is_empty() {
         let jobs: Vec<&str> = plan.jobs_left_out.iter().map(String::as_str).collect();

@@ -47,7 +47,9 @@ pub(super) async fn restore(
     let resolved = select_folders(session, args, output).await?;
     let snapshot = &resolved.snapshot;
     let mut other_series = Vec::new();
-    if args.source.snapshot == SnapshotRef::Latest {
+    // The state of a folder has what all series hold of it.
+    let is_whole_machine = resolved.folders.iter().any(|folder| folder.parent().is_none());
+    if args.source.snapshot == SnapshotRef::Latest && (is_whole_machine || !resolved.is_whole) {
         let records = session.catalog.records().await?;
         let of_moment = session.catalog.filter().moment().snapshots(records.iter());
         other_series = newest_of_other_series(of_moment.into_iter().cloned().collect(), snapshot);
