@@ -167,12 +167,14 @@ impl Operator {
             self.env.clock.sleep(RETRY_DELAY).await;
         }
         let mut storage = self.storage(repository).await?;
+        let mut relistings = Vec::new();
         if storage.primary().slot != slot {
             let copy = storage.location(slot).ok_or_else(copy_removed_error)?;
-            self.relist_for_copies(repository, &[copy]).await?;
+            relistings = self.relist_for_copies(repository, &[copy]).await?;
             storage.promote(slot, self.env.clock.now())?;
         }
-        self.submit(vec![Payload::Storage(storage)]).await
+        self.submit(vec![Payload::Storage(storage)]).await?;
+        self.finish_relisting(&relistings).await
     }
 
     /// Asks the leader for a round, and waits until it has ended. A run that fails gives `Code::Unavailable`. There is

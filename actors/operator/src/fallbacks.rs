@@ -3,9 +3,11 @@
 //! `control::snapshots::SnapshotsToRelist` chooses them. A disk may be unplugged at this point, so the ledger's record of
 //! its rounds says what it has.
 
+use std::{cmp::Reverse, collections::BTreeSet};
+
 use control::{
     copies::CopyContents,
-    snapshots::{MarkedSnapshot, RewrittenSnapshot, SnapshotsToRelist, listed_originals},
+    snapshots::{MarkedSnapshot, RewrittenSnapshot, SnapshotsToRelist, listed_originals, rewritten_snapshots},
 };
 use env::store::StoreError;
 use protocol::{
@@ -23,14 +25,19 @@ use super::{Operator, storages_and_tokens::unusable_storage_error};
 /// The snapshots of one client that a takeover lists again.
 #[derive(Debug, Clone)]
 pub struct ClientRelisting {
-    client: ClientId,
+    /// The client.
+    pub client: ClientId,
     /// The originals that the copies have, each with the listed replacement that they lack.
     pub rewritten: Vec<(SnapshotRecord, SnapshotId)>,
     /// The snapshots that have expired and were purged, and that the copies still have.
     pub expired: Vec<SnapshotId>,
+    /// Those of `expired` that are older than a rewrite, and so may have the files that it has removed.
+    pub possibly_unerased: Vec<SnapshotRecord>,
+    /// The purged ones among the originals and the expired. They stay pinned, because the prune records of a location
+    /// that returns would otherwise make a later rebuild forget them.
+    pub purged: Vec<SnapshotId>,
     /// The snapshots that have a pin too many after the undelete.
     surplus_pins: Vec<SnapshotId>,
-    undoes_purges: bool,
 }
 
 /// The ledger's knowledge of a copy that is about to take over.
@@ -73,39 +80,64 @@ fn history_in(review: &SnapshotReview, repository: RepositoryId) -> Vec<MarkedSn
     in_storage.map(MarkedSnapshot::from).collect()
 }
 
+/// The originals of which a later version is listed and stored.
+fn superseded_originals<'a>(
+    history: &[MarkedSnapshot<'a>],
+    is_stored: &dyn Fn(&MarkedSnapshot<'a>) -> bool,
+) -> BTreeSet<SnapshotId> {
+    let mut rewrites = rewritten_snapshots(history);
+    rewrites.sort_by_key(|pair| Reverse(pair.replacement.record.commit.sequence));
+    let mut superseded = BTreeSet::new();
+    for RewrittenSnapshot { original, replacement } in rewrites {
+        if superseded.contains(&replacement.record.id) || (replacement.is_listed() && is_stored(&replacement)) {
+            superseded.insert(original.record.id);
+        }
+    }
+    superseded
+}
+
 impl ClientRelisting {
     fn plan(client: ClientId, history: &[MarkedSnapshot<'_>], copies: &[SurvivingCopy]) -> Self {
         let is_stored = |snapshot: &MarkedSnapshot<'_>| copies.iter().any(|copy| copy.may_have(snapshot));
         let SnapshotsToRelist { rewritten, mut expired } = SnapshotsToRelist::find(history, &is_stored);
         // Retention brings back the unpurged ones by itself, once their successors turn out to be damaged.
         expired.retain(|snapshot| snapshot.purged_at().is_some());
-        let expired: Vec<SnapshotId> = expired.iter().map(|snapshot| snapshot.record.id).collect();
+        let superseded = superseded_originals(history, &is_stored);
+        expired.retain(|snapshot| !superseded.contains(&snapshot.record.id));
 
-        // An undelete pins, so either the original or the replacement has a pin too many.
-        let surplus_pin = |RewrittenSnapshot { original, replacement }: &RewrittenSnapshot<'_>| {
-            if replacement.disposition == Some(Disposition::Pinned) {
-                replacement.record.id
-            } else {
-                original.record.id
+        let last_rewrite =
+            rewritten_snapshots(history).iter().map(|pair| pair.replacement.record.commit.sequence).max();
+        let predates_rewrite = |snapshot: &&MarkedSnapshot<'_>| Some(snapshot.record.commit.sequence) < last_rewrite;
+        let possibly_unerased = expired.iter().filter(predates_rewrite).map(|it| it.record.clone()).collect();
+
+        let expired: Vec<SnapshotId> = expired.iter().map(|snapshot| snapshot.record.id).collect();
+        let mut purged = expired.clone();
+        let mut surplus_pins = Vec::new();
+        for RewrittenSnapshot { original, replacement } in &rewritten {
+            let is_purged = original.purged_at().is_some();
+            if is_purged {
+                purged.push(original.record.id);
             }
-        };
-        Self {
-            client,
-            surplus_pins: rewritten.iter().map(surplus_pin).chain(expired.iter().copied()).collect(),
-            undoes_purges: !expired.is_empty() || rewritten.iter().any(|pair| pair.original.purged_at().is_some()),
-            rewritten: rewritten
-                .iter()
-                .map(|pair| (pair.original.record.clone(), pair.replacement.record.id))
-                .collect(),
-            expired,
+            // An undelete pins the original, which thereby takes the pin of its replacement.
+            if replacement.disposition == Some(Disposition::Pinned) {
+                surplus_pins.push(replacement.record.id);
+            } else if !is_purged {
+                surplus_pins.push(original.record.id);
+            }
         }
+        let rewritten = rewritten.iter().map(|pair| (pair.original.record.clone(), pair.replacement.record.id));
+        Self { client, rewritten: rewritten.collect(), expired, possibly_unerased, purged, surplus_pins }
     }
 
-    /// The statements to sign. An interruption only ever leaves more listed or pinned.
-    fn steps(&self) -> [(DispositionAction, Vec<SnapshotId>); 3] {
+    /// The snapshots to undelete before the takeover.
+    fn relisted(&self) -> Vec<SnapshotId> {
         let originals = self.rewritten.iter().map(|(original, _)| original.id);
+        originals.chain(self.expired.iter().copied()).collect()
+    }
+
+    /// The statements to sign after the takeover. Until then, a replacement may be the primary's only version.
+    fn final_steps(&self) -> [(DispositionAction, Vec<SnapshotId>); 2] {
         [
-            (DispositionAction::Undelete, originals.chain(self.expired.iter().copied()).collect()),
             (DispositionAction::Unpin, self.surplus_pins.clone()),
             // The new primary lacks them, so they would stop every prune for as long as they can be undeleted.
             (DispositionAction::ForgetNow, self.rewritten.iter().map(|(_, replacement)| *replacement).collect()),
@@ -147,17 +179,41 @@ impl Operator {
         Ok(plans)
     }
 
-    /// Lists the snapshots that must stand in once only these copies survive. Call it before they take over.
+    /// Lists the snapshots that must stand in once only these copies survive. Call it before they take over, and pass
+    /// its result to `finish_relisting` afterwards. An interruption only ever leaves more listed or pinned.
     #[env::boxed]
-    pub async fn relist_for_copies(&self, repository: RepositoryId, copies: &[Location]) -> Result<(), Failure> {
-        for plan in self.plan_relisting(repository, copies).await? {
-            for (action, snapshots) in plan.steps().iter().filter(|(_, snapshots)| !snapshots.is_empty()) {
-                let review = self.review_snapshots(plan.client, None).await?;
-                if *action == DispositionAction::Undelete && plan.undoes_purges {
-                    self.undo_purges((plan.client, &review), snapshots).await?;
-                } else {
-                    self.change_dispositions((plan.client, &review), *action, snapshots).await?;
-                }
+    pub async fn relist_for_copies(
+        &self,
+        repository: RepositoryId,
+        copies: &[Location],
+    ) -> Result<Vec<ClientRelisting>, Failure> {
+        let plans = self.plan_relisting(repository, copies).await?;
+        for plan in &plans {
+            let snapshots = plan.relisted();
+            if snapshots.is_empty() {
+                continue;
+            }
+            let review = self.review_snapshots(plan.client, None).await?;
+            if plan.purged.is_empty() {
+                self.change_dispositions((plan.client, &review), DispositionAction::Undelete, &snapshots).await?;
+            } else {
+                self.undo_purges((plan.client, &review), &snapshots).await?;
+            }
+        }
+        Ok(plans)
+    }
+
+    /// Forgets the replacements whose originals stand in. Call it once the storage's new record is accepted.
+    #[env::boxed]
+    pub async fn finish_relisting(&self, plans: &[ClientRelisting]) -> Result<(), Failure> {
+        let explain = |failure: Failure| {
+            let done = "the primary was replaced, but rewritten snapshots that it lacks may still be listed";
+            Failure::new(failure.code, format!("{done}: {}", failure.message))
+        };
+        for plan in plans {
+            for (action, snapshots) in plan.final_steps().iter().filter(|(_, snapshots)| !snapshots.is_empty()) {
+                let review = self.review_snapshots(plan.client, None).await.map_err(explain)?;
+                self.change_dispositions((plan.client, &review), *action, snapshots).await.map_err(explain)?;
             }
         }
         Ok(())
@@ -198,12 +254,33 @@ mod tests {
         SurvivingCopy::of(&round_on(number), day(0), true)
     }
 
-    /// The numbers of the snapshots that are undeleted, unpinned and forgotten, and whether that undoes a purge.
-    fn steps(history: &[(SnapshotRecord, Option<Disposition>)], copies: &[SurvivingCopy]) -> ([Vec<u8>; 3], bool) {
+    fn plan(history: &[(SnapshotRecord, Option<Disposition>)], copies: &[SurvivingCopy]) -> ClientRelisting {
         let history: Vec<_> =
             history.iter().map(|(record, disposition)| MarkedSnapshot { record, disposition: *disposition }).collect();
-        let plan = ClientRelisting::plan(CLIENT, &history, copies);
-        (plan.steps().map(|(_, snapshots)| snapshots.iter().map(|id| id.0[0]).collect()), plan.undoes_purges)
+        ClientRelisting::plan(CLIENT, &history, copies)
+    }
+
+    /// The numbers of the snapshots that are undeleted, unpinned and forgotten, and whether that undoes a purge.
+    fn steps(history: &[(SnapshotRecord, Option<Disposition>)], copies: &[SurvivingCopy]) -> ([Vec<u8>; 3], bool) {
+        let plan = plan(history, copies);
+        let [(_, unpinned), (_, forgotten)] = plan.final_steps();
+        let numbers = |snapshots: Vec<SnapshotId>| snapshots.iter().map(|id| id.0[0]).collect();
+        ([plan.relisted(), unpinned, forgotten].map(numbers), !plan.purged.is_empty())
+    }
+
+    #[test]
+    fn an_expired_snapshot_from_before_a_rewrite_is_reported_unless_its_replacement_makes_it_needless() {
+        let expired = purged(ForgottenBy::Policy(1), 8);
+        let history = [
+            (snapshot(1), expired),
+            (snapshot(2), expired),
+            (rewrite(3, 2), None),
+            (snapshot(4), expired),
+            (snapshot(6), None),
+        ];
+        let plan = plan(&history, &[copied_on(5)]);
+        assert_eq!(plan.expired, [snapshot(1).id, snapshot(4).id]);
+        assert_eq!(plan.possibly_unerased, [snapshot(1)]);
     }
 
     #[test]
@@ -240,7 +317,7 @@ mod tests {
             (snapshot(6), purged(ForgottenBy::Policy(1), 8)),
             (rewrite(7, 4), None),
         ];
-        assert_eq!(steps(&history, &[copied_on(5)]), ([vec![4, 2], vec![4, 2], vec![7]], true));
+        assert_eq!(steps(&history, &[copied_on(5)]), ([vec![4, 2], vec![], vec![7]], true));
 
         let sweep = CopySweep { at: day(9), objects: 1, ..CopySweep::default() };
         for (copy, case) in [

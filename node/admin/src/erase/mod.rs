@@ -27,7 +27,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use self::originals::{ForgottenOriginals, RewriteOriginals};
-pub(crate) use self::wording::erased_files_warning;
+pub(crate) use self::wording::{erased_files_warning, relisting_notes};
 use self::{
     originals::{is_listed, is_pinned},
     wording::{describe_snapshots, quoted_names},

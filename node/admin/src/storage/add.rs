@@ -25,7 +25,7 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::erase::erased_files_warning;
+use crate::erase::{erased_files_warning, relisting_notes};
 
 /// Add an S3 bucket, or a prefix in one, as a storage.
 ///
@@ -89,7 +89,7 @@ struct StorageAddReport<'a> {
     repository: String,
     warnings: Vec<String>,
     checks: Vec<ProbeResultJson>,
-    /// After --refill, the listed snapshots that have files which a rewrite has removed.
+    /// After --refill, the listed snapshots that may have files which a rewrite has removed.
     unerased: Vec<String>,
 }
 
@@ -106,7 +106,7 @@ pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliE
         return Ok(());
     }
 
-    let (AddedStorage { storage, is_renewal: is_known, findings, unerased }, was_pruned) =
+    let (AddedStorage { storage, is_renewal: is_known, findings, unerased, relistings }, was_pruned) =
         OperatorSession::with(&args.home, async |session| {
             let added = add_storage(session, &args, storage, keys, output).await?;
             let was_pruned = end_pruning_of_archive(session, &added).await?;
@@ -114,12 +114,13 @@ pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliE
         })
         .await?;
 
+    let possibly_unerased = relistings.iter().flat_map(|plan| &plan.possibly_unerased);
     let report = StorageAddReport {
         name: &storage.name,
         repository: storage.repository.to_string(),
         warnings: risk_warnings(&findings).collect(),
         checks: findings.iter().map(ProbeResultJson::new).collect(),
-        unerased: unerased.iter().map(|snapshot| snapshot.id.to_string()).collect(),
+        unerased: unerased.iter().chain(possibly_unerased).map(|snapshot| snapshot.id.to_string()).collect(),
     };
     output.result_with_advice(report, || result_text(&args, &storage, is_known));
     for danger in risk_warnings(&findings) {
@@ -127,6 +128,9 @@ pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliE
     }
     if !unerased.is_empty() {
         output.note(&format!("Warning: {}", erased_files_warning(&unerased)));
+    }
+    for note in relisting_notes(&relistings) {
+        output.note(&note);
     }
     if was_pruned {
         output.note("Note: Pruning of this storage is now off, because archived packs cannot be pruned.");

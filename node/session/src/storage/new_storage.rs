@@ -1,6 +1,6 @@
 //! The steps that add a storage to the cluster, or update a known one.
 
-use actors_operator::ExpectedMarker;
+use actors_operator::{ClientRelisting, ExpectedMarker};
 use env::Env;
 use node_s3::client::{ProbeResult, ProbeVerdict};
 use protocol::{
@@ -43,6 +43,8 @@ pub struct AddedStorage {
     pub findings: Vec<ProbeResult>,
     /// After a refill, the listed snapshots that have files which a rewrite has removed.
     pub unerased: Vec<SnapshotRecord>,
+    /// The snapshots that a refill has listed again.
+    pub relistings: Vec<ClientRelisting>,
 }
 
 impl NewStorage {
@@ -114,19 +116,25 @@ impl NewStorage {
         check_consistency(&findings)?;
 
         let mut unerased = Vec::new();
+        let mut relistings = Vec::new();
         if let Some(existing) = existing.filter(|_| self.refill) {
-            self.prepare_refill(session, existing).await?;
+            relistings = self.prepare_refill(session, existing).await?;
             // The ledger answers, so that a refill which is repeated after an interruption warns too.
             unerased = session.operator.listed_originals(existing.repository).await?;
         }
         let storage = session.operator.add_storage(self.storage, &self.credential, expect).await?;
-        Ok(AddedStorage { storage, is_renewal: existing.is_some(), findings, unerased })
+        session.operator.finish_relisting(&relistings).await?;
+        Ok(AddedStorage { storage, is_renewal: existing.is_some(), findings, unerased, relistings })
     }
 
     /// Lists the snapshots that must stand in if the new primary is empty. That happens before its marker is written.
-    async fn prepare_refill(&self, session: &OperatorSession, existing: &Storage) -> Result<(), CliError> {
+    async fn prepare_refill(
+        &self,
+        session: &OperatorSession,
+        existing: &Storage,
+    ) -> Result<Vec<ClientRelisting>, CliError> {
         if !session.operator.is_unmarked(&self.storage, &self.credential).await? {
-            return Ok(());
+            return Ok(Vec::new());
         }
         // A mistyped prefix is empty too, and would take the place of a primary that has all backups.
         if !existing.has_same_address(&self.storage) && is_reachable(session, existing).await? {

@@ -22,7 +22,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{local_disk::LocalCopyDisk, run::follow_round};
-use crate::erase::erased_files_warning;
+use crate::erase::{erased_files_warning, relisting_notes};
 
 /// The most snapshots that the text names. JSON has all of them.
 const NAMED_MAX: usize = 10;
@@ -58,7 +58,8 @@ struct CopyPromoteReport {
     url: String,
     old_primary: String,
     not_copied: Vec<UncopiedSnapshotJson>,
-    /// The originals that are listed again, because the copy lacks their replacements.
+    /// The originals that are listed again, because the copy lacks their replacements, and the expired snapshots that
+    /// are listed again and are older than a rewrite.
     unerased: Vec<String>,
 }
 
@@ -94,16 +95,19 @@ async fn promote(session: &OperatorSession, args: &CopyPromoteArgs, output: Comm
     let mut not_copied = uncopied_snapshots(session, &storage, &state).await?;
     let mut unerased = Vec::new();
     let mut expired = 0;
+    let mut relistings = Vec::new();
     if !runs_round {
-        for plan in session.operator.plan_relisting(storage.repository, std::slice::from_ref(&copy)).await? {
-            expired += plan.expired.len() as u64;
-            for (original, replacement) in plan.rewritten {
-                let replacement = replacement.to_string();
-                not_copied.retain(|snapshot| snapshot.snapshot != replacement);
-                unerased.push(original);
-            }
+        relistings = session.operator.plan_relisting(storage.repository, std::slice::from_ref(&copy)).await?;
+    }
+    for plan in &relistings {
+        expired += plan.expired.len() as u64;
+        for (original, replacement) in &plan.rewritten {
+            let replacement = replacement.to_string();
+            not_copied.retain(|snapshot| snapshot.snapshot != replacement);
+            unerased.push(original.clone());
         }
     }
+    let possibly_unerased: Vec<_> = relistings.iter().flat_map(|plan| &plan.possibly_unerased).collect();
     let mut would = describe_steps(&not_copied, runs_round, &url, old_primary);
     if !unerased.is_empty() {
         let originals = human::counted(unerased.len() as u64, "snapshot");
@@ -112,7 +116,9 @@ async fn promote(session: &OperatorSession, args: &CopyPromoteArgs, output: Comm
         ));
     }
     if expired > 0 {
-        would.push(format!("list {} again, which the copy still has", human::counted(expired, "expired snapshot")));
+        let snapshots = human::counted(expired, "expired snapshot");
+        let remark = if possibly_unerased.is_empty() { "" } else { ", possibly with erased files" };
+        would.push(format!("list and pin {snapshots}, which the copy still has{remark}"));
     }
     warn_of_drawbacks(name, &copy, output);
     let mut report = CopyPromoteReport {
@@ -121,7 +127,7 @@ async fn promote(session: &OperatorSession, args: &CopyPromoteArgs, output: Comm
         url: url.clone(),
         old_primary: old_primary.clone(),
         not_copied,
-        unerased: unerased.iter().map(|snapshot| snapshot.id.to_string()).collect(),
+        unerased: unerased.iter().chain(possibly_unerased).map(|snapshot| snapshot.id.to_string()).collect(),
     };
     if !choose::proceed_or_preview(output, args.yes, &would, &report) {
         return Ok(());
@@ -150,6 +156,9 @@ async fn promote(session: &OperatorSession, args: &CopyPromoteArgs, output: Comm
     }
     if !unerased.is_empty() {
         output.note(&format!("Warning: {}", erased_files_warning(&unerased)));
+    }
+    for note in relisting_notes(&relistings) {
+        output.note(&note);
     }
     output.note(super::outdated_sheets_note(session));
     Ok(())

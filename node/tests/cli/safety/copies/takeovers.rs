@@ -110,13 +110,17 @@ fn a_purged_original_stands_in_after_the_promotion_of_a_copy_that_an_erasure_lef
 
     sites.fleet.storage.kill();
     sites.far = Node::start(&sites.fleet.path("far.toml"), &["serving "]);
-    assert_eq!(sites.copy("promote far --force --yes").well()["unerased"][0], original);
+    let promoted = sites.copy("promote far --force --yes");
+    assert_eq!(promoted.well()["unerased"][0], original);
+    assert!(format!("{promoted:?}").contains("They are pinned"), "{promoted:?}");
     sites.copy("remove main --yes").well();
     let fleet = &sites.fleet;
     // The original lacks data until the leader has indexed the pruned packs again.
     let list = || fleet.client("a", &["snapshot", "list"]).json()["snapshots"].clone();
     let listed = eventually(list, |listed| listed[0]["state"] == "present");
     assert!(listed[0]["id"] == original && listed[1].is_null(), "an admin has forgotten the first: {listed}");
+    assert_eq!(listed[0]["pinned"], true);
+    admin(fleet, &format!("snapshot unpin --client a {}", original.as_str().unwrap())).well();
 
     // A backup ends the guard, so only its listing keeps the original from this prune.
     sites.back_up(2);
