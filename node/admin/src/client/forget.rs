@@ -9,6 +9,7 @@ use control::snapshots::{
 use node_host::human;
 use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{
+    failure::Failure,
     ids::SnapshotId,
     job::JobName,
     replicated::{Disposition, DispositionAction, Enrollment, SnapshotRecord},
@@ -75,13 +76,17 @@ impl ForgetPlan {
         // again.
         let purges_expired = request.forgotten && has_expired_snapshots(&review.snapshots.items);
         let mut retention_warnings = Vec::new();
-        if !request.expired && (purges_expired || request.all || !request.id_prefixes.is_empty()) {
+        if !request.expired && purges_expired {
+            let evaluated = session.operator.review_snapshots(client.client, Some(Vec::new())).await;
+            review = evaluated.map_err(|failure| unchecked_expiry_error(&client, failure))?;
+        } else if !request.expired && (request.all || !request.id_prefixes.is_empty()) {
             let evaluated = session.operator.review_snapshots(client.client, Some(Vec::new()));
             if let Ok(Ok(evaluated)) = tokio::time::timeout(HOLDS_TIMEOUT, evaluated).await {
-                review = SnapshotReview { hold: evaluated.hold.clone().filter(|_| purges_expired), ..evaluated };
+                review = SnapshotReview { hold: None, ..evaluated };
             } else {
-                let effect = if purges_expired { "its expired snapshots stay" } else { "holds are not shown" };
-                retention_warnings.push(format!("Retention could not be checked for {:?}, so {effect}.", client.name));
+                let name = &client.name;
+                retention_warnings
+                    .push(format!("Retention could not be checked for {name:?}, so holds are not shown."));
             }
         }
         let chosen = select_snapshots(request, &client, &review)?;
@@ -210,6 +215,16 @@ impl ForgetPlan {
         }
         warnings
     }
+}
+
+/// The error of `--forgotten` if retention cannot confirm that a client's snapshots are still expired.
+fn unchecked_expiry_error(client: &Enrollment, failure: Failure) -> CliError {
+    let message = format!("retention could not be checked for {:?}: {}", client.name, failure.message);
+    CliError::new(failure.code.into(), message).hint(format!(
+        "Nothing was changed. To skip the check, name the snapshots by their ids instead of --forgotten. {} on the \
+         machine shows them.",
+        command!("nuthatch snapshot list --forgotten").as_written()
+    ))
 }
 
 /// The snapshots that the request selects and whose mark would change, oldest first.

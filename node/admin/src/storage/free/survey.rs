@@ -85,8 +85,12 @@ pub async fn survey_snapshots(
     };
     for client in &clients {
         let mut review = session.operator.review_snapshots(client.client, None).await?;
+        let mut failure = None;
         if plans_purge && has_expired_snapshots(&review.snapshots.items) {
-            review = evaluate_retention(session, client.client, deadline).await.unwrap_or(review);
+            match evaluate_retention(session, client.client, deadline).await {
+                Ok(evaluated) => review = evaluated,
+                Err(reason) => failure = Some(reason),
+            }
         }
         let mut snapshots = std::mem::take(&mut review.snapshots.items);
         snapshots.retain(|snapshot| snapshot.record.repository == repository);
@@ -94,32 +98,43 @@ pub async fn survey_snapshots(
         survey.largest.add(client, &snapshots);
         survey.partial_snapshots.extend(PartialSnapshots::find(client.client, &snapshots));
         if plans_purge && survey.spared.len() < NAMED_MAX {
-            survey.spared.extend(spared_note(client, &review, &snapshots));
+            survey.spared.extend(spared_note(client, &review, &snapshots, failure.as_deref()));
         }
         survey.purges.extend(ClientPurge::find(client, review, &snapshots));
     }
     Ok(survey)
 }
 
-/// Applies today's policy to a client's snapshots, unless that fails or the deadline passes.
-async fn evaluate_retention(session: &OperatorSession, client: ClientId, deadline: Duration) -> Option<SnapshotReview> {
-    let time_left = deadline.checked_sub(session.env().clock.monotonic())?;
+/// Applies today's policy to a client's snapshots before the deadline, or says why it could not.
+async fn evaluate_retention(
+    session: &OperatorSession,
+    client: ClientId,
+    deadline: Duration,
+) -> Result<SnapshotReview, String> {
+    const TIMED_OUT: &str = "it took too long";
+    let time_left = deadline.checked_sub(session.env().clock.monotonic()).ok_or(TIMED_OUT)?;
     let review = session.operator.review_snapshots(client, Some(Vec::new()));
-    tokio::time::timeout(time_left, review).await.ok()?.ok()
+    let answer = tokio::time::timeout(time_left, review).await.map_err(|_| TIMED_OUT)?;
+    answer.map_err(|failure| failure.message)
 }
 
-/// Says why a client's expired snapshots stay, if they do.
-pub fn spared_note(client: &NamedUsage, review: &SnapshotReview, snapshots: &[ReviewedSnapshot]) -> Option<String> {
+/// Says why a client's expired snapshots stay, if they do. `failure` is the reason why retention was not evaluated.
+pub fn spared_note(
+    client: &NamedUsage,
+    review: &SnapshotReview,
+    snapshots: &[ReviewedSnapshot],
+    failure: Option<&str>,
+) -> Option<String> {
     if !has_expired_snapshots(snapshots) {
         return None;
     }
     let stay = format!("Note: The expired snapshots of {:?} stay", client.name);
+    let purge = command!("nuthatch snapshot forget --client {} --forgotten --now", client.client.short());
     if let Some(pause) = &review.hold {
-        let purge = command!("nuthatch snapshot forget --client {} --forgotten --now", client.client.short());
         return Some(format!("{stay}: {pause}. To give them up all the same, run {purge}."));
     }
-    let is_unevaluated = snapshots.iter().all(|snapshot| snapshot.keep.is_none());
-    is_unevaluated.then(|| format!("{stay}, because retention could not be checked. Run this command again."))
+    let failure = failure?;
+    Some(format!("{stay}, because retention could not be checked: {failure}. To give them up, run {purge}."))
 }
 
 /// The records of the snapshots that are neither forgotten nor expired.

@@ -71,7 +71,8 @@ fn preview_purge(snapshots: &[ReviewedSnapshot], pause: Option<&str>) -> (Vec<Sn
         quota: None,
     };
     let review = SnapshotReview { hold: pause.map(String::from), ..review_of(Vec::new()) };
-    let note = survey::spared_note(&client, &review, snapshots).unwrap_or_default();
+    let failure = snapshots.iter().all(|snapshot| snapshot.keep.is_none()).then_some("a storage is offline");
+    let note = survey::spared_note(&client, &review, snapshots, failure).unwrap_or_default();
     (ClientPurge::find(&client, review, snapshots).unwrap().snapshots, note)
 }
 
@@ -91,7 +92,10 @@ fn the_purge_spares_what_retention_keeps_again_and_all_expired_snapshots_during_
 fn expired_snapshots_stay_if_retention_could_not_be_checked() {
     let (selected, note) = preview_purge(&[snapshot(1, EXPIRED), snapshot(2, FORGOTTEN), snapshot(3, LISTED)], None);
     assert_eq!(selected, [id(2)]);
-    assert!(note.contains("could not be checked"), "{note}");
+    assert!(
+        note.contains("could not be checked: a storage is offline") && note.contains("--forgotten --now"),
+        "{note}"
+    );
 }
 
 #[test]
