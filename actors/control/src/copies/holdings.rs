@@ -97,7 +97,8 @@ impl CopyContents {
         let is_stored = |snapshot: &MarkedSnapshot<'_>| {
             let restorability = self.restorability(snapshot.record, committed_at(snapshot.record));
             if snapshot.is_listed() {
-                return restorability == Restorability::Yes;
+                // No round changes `Unknown`, so waiting for one would block every erasure.
+                return restorability.is_possible();
             }
             snapshot.purged_at().is_none() && (self.round_began.is_none() || restorability.is_possible())
         };

@@ -77,13 +77,16 @@ fn original_waits_for_any_copy_that_may_have_it_and_lacks_its_replacement() {
 }
 
 #[test]
-fn original_waits_for_a_copy_that_is_not_known_to_have_its_replacement() {
+fn original_waits_for_a_copy_that_has_received_its_replacement_only_if_that_is_known_to_be_damaged() {
     let mut site = half_copied();
     site.round(2);
     assert!(site.awaited_copies().is_empty());
 
     let objects = vec![ObjectPrefix::Pack(DOMAIN).object(object(site.snapshot(2).commit.lease, 9))];
     site.copy_step(2, CopyStep::Corrupt { slot: 2, objects });
+    assert!(site.awaited_copies().is_empty(), "the damage may not affect it");
+
+    site.lose_in_copy(2, 2);
     assert_eq!(site.awaited_copies(), [(1, "usb".to_owned())]);
 }
 
