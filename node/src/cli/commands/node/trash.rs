@@ -158,12 +158,7 @@ async fn ask_cluster(home: &HomeArgs) -> Option<Result<(), CliError>> {
         Ok(tokio::time::timeout(CLUSTER_TIMEOUT, session.operator.roster()).await)
     });
     let roster = asked.await.ok()?.ok()?.ok()?;
-    Some(check_roster_needs_no_trash(&roster, true).map_err(|refusal| {
-        refusal.hint(format!(
-            "Nothing was removed. {} brings deleted objects back. To give them up, add --irreversible.",
-            command!("nuthatch node restore-trash")
-        ))
-    }))
+    Some(check_roster_needs_no_trash(&roster, true))
 }
 
 /// Confirms an erasure, or refutes it. The trash alone cannot, because replaced ledger backups keep arriving in it.
