@@ -41,18 +41,33 @@ pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Fa
         }
         let given_up = given_up.into_iter().map(|(snapshot, _)| snapshot).collect();
         if let Some(snapshot) = first_stored(store, given_up).await? {
-            let subject = job.as_ref().map_or_else(|| "a removed job".into(), |job| format!("the job {job}"));
-            return Err(Failure::invalid(format!(
-                "since the rebuild, promotion or refill, {subject} of {name:?} has only forgotten snapshots in this \
-                 storage, such as {}. --from-storage restores them. Pruning continues when that job has backed up again, \
-                 or after `nuthatch snapshot forget --client {} --job {} --all --yes` has given them up",
-                snapshot.id.short(),
-                snapshot.client.short(),
-                job.as_ref().map_or("NAME", JobName::as_str)
-            )));
+            return Err(last_snapshots_error(&name, job.as_ref(), &snapshot));
         }
     }
     Ok(())
+}
+
+/// The refusal for a job whose only stored snapshots are forgotten ones, such as `snapshot`.
+fn last_snapshots_error(machine: &str, job: Option<&JobName>, snapshot: &SnapshotRecord) -> Failure {
+    let id = snapshot.id.short();
+    let client = snapshot.client.short();
+    let subject = job.map_or_else(|| "a removed job".into(), |job| format!("the job {job}"));
+    let advice = match job {
+        Some(job) => format!(
+            "Pruning continues when that job has backed up again, or after `nuthatch snapshot forget --client {client} \
+             --job {job} --all --yes` has given them up"
+        ),
+        // The cluster knows only a hash of the name. Without --all, the command is refused if --job is left out.
+        None => format!(
+            "`nuthatch snapshot list --from-storage` with the machine's keys shows the job's name beside that snapshot. \
+             Pruning continues when you have added that job again and it has backed up, or after you have given up only \
+             that job, with its name for NAME in `nuthatch snapshot forget --client {client} --job NAME --yes`"
+        ),
+    };
+    Failure::invalid(format!(
+        "since the rebuild, promotion or refill, {subject} of {machine:?} has only forgotten snapshots in this storage, \
+         such as {id}. --from-storage restores them. {advice}"
+    ))
 }
 
 /// The name of a machine's job, unless its policy no longer has that job.

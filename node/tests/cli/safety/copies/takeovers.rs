@@ -167,6 +167,43 @@ fn no_prune_takes_the_only_snapshots_of_a_promoted_copy_until_an_admin_gives_the
 
 #[test]
 #[ignore = "variation"]
+fn the_advice_for_a_removed_job_finds_its_name_and_gives_up_only_that_job() {
+    let mut sites = Sites::new();
+    let of_main = sites.back_up(1);
+    put_small_files(&sites.fleet.path("photos"), 2);
+    admin(&sites.fleet, &format!("policy set client:a --job photos sources={}", sites.fleet.file("photos"))).well();
+    let back_up = |sites: &Sites| sites.fleet.client("a", &["backup", "--job", "photos"]).well()["snapshot"].clone();
+    let forget = |sites: &Sites, id: &serde_json::Value| {
+        admin(&sites.fleet, &format!("snapshot forget --client a {} --now --yes", id.as_str().unwrap())).well();
+    };
+    let copied = back_up(&sites);
+    sites.fill_copy();
+    let lost = back_up(&sites);
+    forget(&sites, &copied);
+    admin(&sites.fleet, "storage prune --now").well();
+    admin(&sites.fleet, "policy set client:a --job photos --clear").well();
+    sites.fleet.storage.kill();
+    sites.copy("promote far --force --yes").well();
+    forget(&sites, &lost);
+
+    let fleet = &sites.fleet;
+    let stopped = admin(fleet, "storage prune --now");
+    stopped.fails(1, "invalid", &["a removed job", "snapshot list --from-storage"]);
+    let stored = fleet.file("far/objects/buckets/nuthatch/copy");
+    let stored = fleet.client("a", &["snapshot", "list", "--from-storage", &stored]).well();
+    let row = stored["snapshots"].as_array().unwrap().iter().find(|row| row["id"] == copied).unwrap();
+
+    let message = stopped.json()["message"].as_str().unwrap().replace('\'', "");
+    let advice = message.split('`').nth(3).unwrap().strip_prefix("nuthatch ").unwrap();
+    let follow = |job: &str| run(nuthatch().args(split_line(&advice.replace(" --job NAME", job))).arg("--json"));
+    assert_ne!(follow("").code, 0, "without the job, nothing is selected");
+    follow(&format!(" --job {}", row["job"].as_str().unwrap())).well();
+    prune_after_promotion(&sites);
+    assert_eq!(fleet.client("a", &["snapshot", "list"]).well()["snapshots"][0]["id"], of_main);
+}
+
+#[test]
+#[ignore = "variation"]
 fn a_listed_snapshot_without_its_commit_lets_no_prune_take_the_others_of_a_promoted_copy() {
     let mut sites = Sites::new();
     let forgotten = sites.back_up(1);
