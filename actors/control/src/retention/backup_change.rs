@@ -4,7 +4,7 @@ use protocol::replicated::{Measure, TreeSize};
 
 use super::{
     measured::MeasuredSnapshot,
-    thresholds::{TINY_SIZE, is_lost, is_similar},
+    thresholds::{NOTABLE_DIVISOR, TINY_SIZE, is_lost, is_similar},
 };
 
 /// The number of earlier changes that make a kind of change usual, so that one attack does not excuse the next.
@@ -47,8 +47,26 @@ impl<'s, 'a> BackupChange<'s, 'a> {
         [self.before.sequence(), self.after.sequence()]
     }
 
+    pub fn has_encrypted(&self) -> bool {
+        self.encrypted_files > 0
+    }
+
+    /// Whether encrypted files explain a notable part of the loss. One that comes with a switch of branches does not.
+    pub fn is_encryption(&self) -> bool {
+        self.has_encrypted() && self.encrypted_files >= self.lost.chunks.div_ceil(NOTABLE_DIVISOR)
+    }
+
+    /// The `earlier` change that has encrypted most of the series, if this one has put unencrypted files in their place.
+    pub fn replaced_encryption<'e>(&self, earlier: &'e [Self]) -> Option<&'e Self> {
+        let is_deletion = is_lost(self.before.extent.size.chunks, self.after.extent.size.chunks);
+        if !self.has_lost_most || is_deletion || self.has_encrypted() {
+            return None;
+        }
+        earlier.iter().rfind(|change| change.has_lost_most).filter(|change| change.is_encryption())
+    }
+
     pub fn has_encrypted_unusually(&self, earlier: &[Self]) -> bool {
-        self.encrypted_files > 0 && !is_usual(earlier, |usual| is_similar(usual.encrypted_files, self.encrypted_files))
+        self.has_encrypted() && !is_usual(earlier, |usual| is_similar(usual.encrypted_files, self.encrypted_files))
     }
 
     pub fn has_lost_most_unusually(&self, earlier: &[Self]) -> bool {

@@ -25,8 +25,9 @@ use super::{
 
 /// The time after a rotation of the domain in which files may be read again, and so be stored under new ids.
 const ROTATION_MS: u64 = 7 * DAY_MS;
-/// The time for which a snapshot stays after large directories of it were replaced, or a part of it was excluded.
-const KEEP_AFTER_CHANGE_MS: u64 = 30 * DAY_MS;
+/// The time for which a snapshot stays after large directories of it were replaced, a part of it was excluded, or
+/// the attack from which it is has ended.
+pub(super) const KEEP_AFTER_CHANGE_MS: u64 = 30 * DAY_MS;
 
 /// A measured snapshot of a series.
 #[derive(Debug, Clone, Copy)]
@@ -73,10 +74,12 @@ struct PastBackup {
     at: UnixMillis,
     size: TreeSize,
     generation: Option<u32>,
-    is_compared: bool,
+    /// None unless the two were compared.
+    predecessor: Option<u64>,
     /// The data of its predecessor that it lacks, unless the policy has excluded it.
     lost: TreeSize,
     encrypted_files: u64,
+    has_encrypted_unusually: bool,
     wiped_chunks: u64,
     /// Its predecessor, if large directories of that were replaced.
     wiped_predecessor: Option<u64>,
@@ -96,9 +99,10 @@ impl PastBackup {
             at: backup.at,
             size: backup.size,
             generation: backup.comparison.map(|comparison| comparison.generation),
-            is_compared: predecessor.is_some(),
+            predecessor,
             lost: backup.losses().first().map(|loss| loss.size.minus(backup.excluded_data())).unwrap_or_default(),
             encrypted_files: backup.amount(Measure::EncryptedFiles).seen,
+            has_encrypted_unusually: backup.amount(Measure::EncryptedFiles).unusual > 0,
             wiped_chunks: backup.amount(Measure::WipedChunks).seen,
             wiped_predecessor: if backup.has_unusual_replacement(Measure::WipedChunks) { predecessor } else { None },
             excluded_from: if has_excluded { predecessor } else { None },
@@ -196,7 +200,25 @@ impl SeriesChanges {
         if backup.sequence > self.summarized_through && self.is_holding() {
             self.attacked.insert(backup.sequence);
         }
+        self.discount_undone_attacks(backup);
         self.past_backups.push(PastBackup::of(backup, before));
+    }
+
+    /// Discounts the encrypted files of the attacks that this snapshot undoes, so that the next attack is neither usual
+    /// nor their continuation. The files that an encrypted dump has replaced never come back.
+    fn discount_undone_attacks(&mut self, backup: &MeasuredBackup<'_>) {
+        for loss in backup.losses() {
+            let start = self.past_backups.partition_point(|past| past.sequence <= loss.base);
+            let since = &mut self.past_backups[start..];
+            let Some(next) = since.first().filter(|next| next.predecessor == Some(loss.base)) else { continue };
+            let Some(attack) = since.iter().find(|past| past.has_encrypted_unusually) else { continue };
+            // The first slice of an attack may be far smaller than the one that was noticed.
+            if [next, attack].iter().any(|past| thresholds::is_undone(past.lost, loss.size)) {
+                for past in since {
+                    past.encrypted_files = 0;
+                }
+            }
+        }
     }
 
     /// The sequence numbers of the snapshots to hold.
@@ -259,7 +281,7 @@ impl SeriesChanges {
             .map(|past| past.amount(measure))
             .max()
             .unwrap_or(0);
-        self.past_backups.iter().any(|past| past.is_compared).then_some(second_largest.max(continued))
+        self.past_backups.iter().any(|past| past.predecessor.is_some()).then_some(second_largest.max(continued))
     }
 
     /// The earlier snapshots to compare the next one with, given its size and what it lacks of its predecessor. The

@@ -14,6 +14,7 @@ use protocol::{
 use super::{
     SeriesChanges,
     disks::{bytes_with_disk_back, has_moved_disk},
+    ended_attacks::EndedAttack,
     holds::cause_of_shrinking,
     measured::{MeasuredSeries, MeasuredSnapshot, with_expected_sizes},
     other_series::records_beside_losses,
@@ -111,6 +112,12 @@ fn records_showing_recovery(series: &[MeasuredSnapshot<'_>]) -> Vec<u64> {
             let regrown =
                 series[index + 1..].iter().filter(|later| is_about_as_large(before.extent.size, later.extent.size));
             needed.extend(recovery_witnesses(regrown));
+        }
+    }
+
+    for attack in EndedAttack::all_of(series) {
+        if series.iter().any(|snapshot| !snapshot.is_purged && attack.includes(snapshot)) {
+            needed.extend(attack.records);
         }
     }
 

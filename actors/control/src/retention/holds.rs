@@ -6,7 +6,10 @@
 //!
 //! A snapshot is *judged* if retention still applies to it: no person has forgotten it, and it is not purged.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use protocol::{
     ids::{ClientId, LeaseId, RepositoryId, SeriesId, SnapshotId},
@@ -18,7 +21,10 @@ use protocol::{
 };
 
 use super::{
-    KeepReason, SeriesChanges, exclusions,
+    KeepReason, SeriesChanges,
+    changes::KEEP_AFTER_CHANGE_MS,
+    ended_attacks::EndedAttack,
+    exclusions,
     loss_periods::sign_of_attack,
     measured::{MeasuredSeries, MeasuredSnapshot, with_expected_sizes},
     thresholds::{SUDDEN_BACKUPS, has_halved, is_about_as_large},
@@ -32,8 +38,8 @@ pub struct ClientHolds {
     pub held: BTreeMap<SnapshotId, KeepReason>,
     /// The snapshots that cannot be compared yet: the unmeasured ones, and those directly before them.
     pub(super) awaiting_measurement: BTreeSet<SnapshotId>,
-    /// The snapshots that stay without an alert: a loss in slices may go on, large directories were replaced, or the
-    /// data has come back only in snapshots that are damaged or forgotten by now.
+    /// The snapshots that stay without an alert: a loss in slices may go on, large directories were replaced, an
+    /// attack has recently ended, or the data has come back only in snapshots that are damaged or forgotten by now.
     pub(super) kept_without_alert: BTreeSet<SnapshotId>,
     /// The snapshots that stay without an alert, because the policy has recently excluded a part of them.
     pub(super) before_exclusion: BTreeSet<SnapshotId>,
@@ -46,6 +52,8 @@ pub struct ClientHolds {
     pub(super) held_and_attacked: BTreeSet<SnapshotId>,
     /// For each series that the loss of another one has reached, the sequence number from which it is affected.
     pub(super) affected_since: BTreeMap<(RepositoryId, SeriesId), u64>,
+    /// For each series, the sequence numbers of the snapshots from attacks that a restore has undone.
+    ended_attacks: BTreeMap<(RepositoryId, SeriesId), Vec<Range<u64>>>,
 }
 
 /// The ids of the judged snapshots with these sequence numbers, oldest first.
@@ -139,14 +147,16 @@ impl ClientHolds {
         }
         all_series.retain(|(repository, _), _| !records.is_storage_removed(repository));
         let releases = records.released_holds(client);
-        for ((_, series_id), series) in &mut all_series {
-            let released_through = releases.released_through(series_id);
+        for (key, series) in &mut all_series {
+            let released_through = releases.released_through(&key.1);
             let changes = SeriesChanges::replay(ledger, series, released_through);
             for snapshot in series.iter_mut() {
                 snapshot.looks_attacked |= changes.attacked.contains(&snapshot.sequence());
                 snapshot.was_attacked |= snapshot.looks_attacked;
             }
-            holds.add_shrunk(series, released_through);
+            let ended_attacks = EndedAttack::all_of(series);
+            holds.add_shrunk(series, &ended_attacks, released_through);
+            holds.ended_attacks.insert(*key, ended_attacks.into_iter().map(|attack| attack.sequences).collect());
             holds.add_lost_disks(series, released_through);
             holds.add_replaced_disks(series, released_through);
             holds.add_changed(series, &changes);
@@ -163,10 +173,12 @@ impl ClientHolds {
 
     /// Whether the holds show that a snapshot is from after a loss. Its own findings may show that too.
     pub(crate) fn is_after_loss(&self, snapshot: &SnapshotRecord) -> bool {
-        let affected_since = self.affected_since.get(&(snapshot.repository, snapshot.commit.series));
-        let is_affected = affected_since.is_some_and(|first| snapshot.commit.sequence >= *first);
+        let key = (snapshot.repository, snapshot.commit.series);
+        let sequence = snapshot.commit.sequence;
+        let is_affected = self.affected_since.get(&key).is_some_and(|first| sequence >= *first);
+        let was_affected = self.ended_attacks.get(&key).into_iter().flatten().any(|attack| attack.contains(&sequence));
         let is_backup = snapshot.original_time().is_none();
-        (is_affected && is_backup) || self.held_and_attacked.contains(&snapshot.id)
+        ((is_affected || was_affected) && is_backup) || self.held_and_attacked.contains(&snapshot.id)
     }
 
     /// A damaged snapshot may lack the data for which it is held, so the last intact one before it is held too.
@@ -254,7 +266,12 @@ impl ClientHolds {
     /// Holds the last snapshot before each sudden shrinking of the series.
     ///
     /// Beyond the limit the oldest holds stay, because each of them is larger than all later snapshots.
-    fn add_shrunk(&mut self, series: &[MeasuredSnapshot<'_>], released_through: Option<LeaseId>) {
+    fn add_shrunk(
+        &mut self,
+        series: &[MeasuredSnapshot<'_>],
+        ended_attacks: &[EndedAttack],
+        released_through: Option<LeaseId>,
+    ) {
         let mut held = Vec::new();
         for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
             let Some(cause) = cause_of_shrinking(series, index) else { continue };
@@ -271,8 +288,17 @@ impl ClientHolds {
             let is_taken_over = until_loss.any(|(later, _)| later.is_intact());
             let after_loss = with_expected_sizes(series, index).skip(cause);
             let regrown = after_loss.filter(is_as_large).map(|(later, _)| later);
-            if !is_taken_over && self.needs_hold(before, regrown) {
+            if is_taken_over || !self.needs_hold(before, regrown) {
+                continue;
+            }
+
+            let Some(attack) = ended_attacks.iter().find(|attack| attack.includes(before)) else {
                 held.push((before.record.id, KeepReason::BeforeShrinking));
+                continue;
+            };
+            // It may have files that were created during the attack, and that the restore has not brought back.
+            if series.last().is_some_and(|last| last.record.at.millis_since(attack.ended_at) <= KEEP_AFTER_CHANGE_MS) {
+                self.kept_without_alert.insert(before.record.id);
             }
         }
         self.held.extend(held.into_iter().take(limits::HOLDS_MAX));

@@ -9,7 +9,7 @@ use super::{
     disks::has_lost_disk,
     holds::{cause_of_shrinking, is_restore_of_earlier_data},
     measured::MeasuredSnapshot,
-    tracker::CONTINUED_LOSS_MS,
+    tracker::{CONTINUED_LOSS_MS, RELATED_LOSS_MS},
 };
 
 /// The most recorded losses of one series that count. Each costs a pass over the records of every series.
@@ -60,7 +60,8 @@ impl RecordedLoss {
     /// The loss in the snapshots at these positions. Returns `None` if the ledger has dropped its beginning.
     fn of(series: &[MeasuredSnapshot<'_>], first: usize, last: usize) -> Option<Self> {
         let change = BackupChange::of(series, &series[first])?;
-        let good = first_slice_base(series, &change).unwrap_or(first - 1);
+        let slice_base = first_slice_base(series, &change).or_else(|| encrypted_slice_base(series, first));
+        let good = slice_base.unwrap_or(first - 1);
         let follows_last =
             |next: &&MeasuredSnapshot<'_>| next.loss().is_none_or(|loss| loss.base <= series[last].sequence());
         let next = series.get(last + 1).filter(follows_last);
@@ -94,6 +95,24 @@ fn first_slice_base(series: &[MeasuredSnapshot<'_>], change: &BackupChange<'_, '
     let watched = change.after.comparison.as_ref()?.snapshot_losses().get(1)?;
     let position = series.binary_search_by_key(&watched.base, MeasuredSnapshot::sequence).ok()?;
     (watched.base < change.before.sequence()).then_some(position)
+}
+
+/// The position of the snapshot before an attack that encrypted some files shortly before it caused a hold, with the
+/// snapshot at `first`. That one was compared with it, because the earlier loss was unusual.
+pub(super) fn encrypted_slice_base(series: &[MeasuredSnapshot<'_>], first: usize) -> Option<usize> {
+    let attacked = Some(&series[first]).filter(|snapshot| snapshot.was_attacked)?;
+    let is_before_slice = |position: &usize| {
+        let since = &series[*position + 1..first];
+        let Some(slice) = since.first().and_then(|next| BackupChange::of(series, next)) else { return false };
+        // The first snapshot of a series, and the one before an earlier attack, are compared without being watched.
+        let is_watched = slice.before.loss().is_some() && !since.iter().any(|snapshot| snapshot.was_attacked);
+        let is_recent = attacked.record.at.millis_since(slice.after.record.at) <= RELATED_LOSS_MS;
+        is_watched && is_recent && slice.has_encrypted()
+    };
+    let losses = attacked.comparison.as_ref()?.snapshot_losses().iter();
+    let bases =
+        losses.filter_map(|loss| series[..first].binary_search_by_key(&loss.base, MeasuredSnapshot::sequence).ok());
+    bases.filter(is_before_slice).min()
 }
 
 fn has_many_encrypted_files(snapshot: &MeasuredSnapshot<'_>) -> bool {

@@ -10,6 +10,7 @@
 mod backup_change;
 mod changes;
 mod disks;
+mod ended_attacks;
 mod evidence;
 mod exclusions;
 mod holds;

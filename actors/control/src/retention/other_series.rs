@@ -13,6 +13,7 @@ use super::{
     ClientHolds, HoldReleases, KeepReason,
     backup_change::BackupChange,
     disks::lost_mounts,
+    ended_attacks::EndedAttack,
     holds::snapshot_carrying_hold,
     loss_periods::{LossPeriod, RecordedLoss},
     measured::MeasuredSnapshot,
@@ -38,8 +39,16 @@ impl<'s, 'a> LossEffect<'s, 'a> {
     fn of(series: &'s [MeasuredSnapshot<'a>], periods: &[LossPeriod], released_through: Option<LeaseId>) -> Self {
         let mut effect = Self::default();
         let changes = BackupChange::all_of(series);
+        // An attack must not make the next one usual.
+        let mut ordinary = BackupChange::all_of(series);
+        for attack in EndedAttack::all_of(series) {
+            ordinary.retain(|change| !attack.explains(change));
+            if !periods.is_empty() {
+                effect.records.extend(attack.records);
+            }
+        }
         let before_period = |period: &LossPeriod| {
-            &changes[..changes.partition_point(|change| change.after.record.at <= period.last_good_at)]
+            &ordinary[..ordinary.partition_point(|change| change.after.record.at <= period.last_good_at)]
         };
         for period in periods {
             effect.records.extend(BackupChange::records_showing_usual(before_period(period)));
@@ -48,7 +57,10 @@ impl<'s, 'a> LossEffect<'s, 'a> {
         let mut back_at_sequence = 0;
         let mut released_at = None;
         // The series' own holds judge the snapshots from the time of its own attack, and the restore after them.
-        for change in changes.iter().filter(|change| !change.before.was_attacked && !change.after.was_attacked) {
+        for (index, change) in changes.iter().enumerate() {
+            if change.before.was_attacked || change.after.was_attacked {
+                continue;
+            }
             let is_affected_in = |period: &LossPeriod| {
                 let earlier = before_period(period);
                 // The restore after a release replaces most of the data too.
@@ -62,6 +74,12 @@ impl<'s, 'a> LossEffect<'s, 'a> {
                 continue;
             }
             effect.records.extend(change.sequences());
+
+            // The series was encrypted before the period, and restored in it. A hold would keep the encrypted files.
+            if let Some(encryption) = change.replaced_encryption(&changes[..index]) {
+                effect.records.extend(encryption.sequences());
+                continue;
+            }
 
             if let Some(back) = series.iter().find(|later| has_data_back(change, later)) {
                 back_at_sequence = back.sequence();

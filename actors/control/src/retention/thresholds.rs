@@ -31,6 +31,12 @@ pub fn is_back(before: u64, after: u64) -> bool {
     after >= before - before / 10
 }
 
+/// Whether a change that `lost` this data is undone by a later snapshot, from which this much is still `missing`. A hold
+/// needs the loss of half and ends at a missing tenth, so a fifth of the loss may remain.
+pub(super) fn is_undone(lost: TreeSize, missing: TreeSize) -> bool {
+    lost.chunks > 0 && missing.chunks <= lost.chunks / 5
+}
+
 /// Whether an earlier amount is large enough to make this one unsurprising.
 pub(super) fn is_similar(earlier: u64, amount: u64) -> bool {
     earlier >= amount - amount / 3

@@ -29,6 +29,8 @@ pub(super) const LOSS_MEMORY_MS: u64 = 70 * DAY_MS;
 const GROWTH_MEMORY_MS: u64 = 15 * DAY_MS;
 /// A loss that follows a similar one within this time continues it, even if hourly backups lie between them.
 pub(super) const CONTINUED_LOSS_MS: u64 = 36 * HOUR_MS;
+/// A small loss is a part of a large one that follows it within this time.
+pub(super) const RELATED_LOSS_MS: u64 = 2 * CONTINUED_LOSS_MS;
 /// The changes that are remembered, which bounds the work for each snapshot.
 const CHANGES_MAX: usize = 64;
 /// The watched snapshots, and the passed ones, for each measure. Each may cost a comparison after a backup.
@@ -393,7 +395,7 @@ impl LossTracker {
         // A small loss of days ago is no part of one that suffices by itself.
         let is_unrelated = |base: &BaseSnapshot| {
             matches!(base.state, BaseState::Watched(watch) if watch.is_minor)
-                && newest.millis_since(base.first_loss_at) > 2 * CONTINUED_LOSS_MS
+                && newest.millis_since(base.first_loss_at) > RELATED_LOSS_MS
         };
         self.bases.retain(|base| !is_unrelated(base));
 

@@ -1,5 +1,7 @@
 //! The last good state of a machine with several jobs: its holds, its listing and the advice that leads to it.
 
+mod repeated_attacks;
+
 use std::collections::BTreeMap;
 
 use protocol::{
@@ -66,6 +68,24 @@ impl Desk {
 
     fn back_up(&mut self, job: &str, backup: Backup) -> SnapshotId {
         let size = |chunks| TreeSize { chunks, bytes: chunks << 20 };
+        let coverage = Coverage { mounted: if backup.has_mount { vec![7] } else { Vec::new() }, emptied: Vec::new() };
+        let extent = Extent { size: size(backup.files), coverage };
+        let predecessor = self.last_sequences.get(&series_of_job(job)).copied();
+        self.record_backup(job, extent, backup.encrypted, |base| match Some(base) {
+            base if base == predecessor => size(backup.lost),
+            base if base == backup.restored => size(0),
+            _ => size(backup.files.max(backup.lost)),
+        })
+    }
+
+    /// Commits and measures a backup with this many newly `encrypted` files. `lost` compares it with an earlier one.
+    fn record_backup(
+        &mut self,
+        job: &str,
+        extent: Extent,
+        encrypted: u64,
+        lost: impl Fn(u64) -> TreeSize,
+    ) -> SnapshotId {
         let series = series_of_job(job);
         let Machine { ledger, records } = &mut self.machine;
         let now = ledger.cluster_time().0 + HOUR;
@@ -77,25 +97,22 @@ impl Desk {
         let changes = SeriesChanges::before((records, ledger), &newest);
         let mut comparison = Comparison::default();
         if let Some(base) = self.last_sequences.insert(series, sequence) {
-            let loss = Loss { base, size: size(backup.lost) };
+            let loss = Loss { base, size: lost(base) };
             comparison.losses.push(loss);
-            for base in changes.further_bases(size(backup.files), &loss, false) {
-                let lost = if backup.restored == Some(base) { 0 } else { backup.files.max(backup.lost) };
-                comparison.losses.push(Loss { base, size: size(lost) });
+            for base in changes.further_bases(extent.size, &loss, false) {
+                comparison.losses.push(Loss { base, size: lost(base) });
             }
-            let files = FileCounts { all: backup.files, encrypted: backup.encrypted };
+            let files = FileCounts { all: extent.size.chunks, encrypted };
             let change = PartialChange {
                 files,
                 is_count_comparable: true,
-                lost_chunks: backup.lost,
+                lost_chunks: loss.size.chunks,
                 ..PartialChange::default()
             };
             for (measure, amount) in changes.judge_partial_change(&change, newest.at) {
                 comparison.add_amount(measure, amount);
             }
         }
-        let coverage = Coverage { mounted: if backup.has_mount { vec![7] } else { Vec::new() }, emptied: Vec::new() };
-        let extent = Extent { size: size(backup.files), coverage };
         let looks_attacked = changes.looks_attacked(&MeasuredBackup {
             sequence,
             at: newest.at,
