@@ -2,6 +2,7 @@
 //!
 //! Invariant: every step can be repeated, so a second run finishes an interrupted one. No step releases a hold.
 
+mod attacks;
 mod pins;
 mod replacement;
 

@@ -12,6 +12,7 @@ use protocol::{
     wire::{ClientStatus, SnapshotReview},
 };
 
+use super::attacks::{Attack, good_ids};
 use crate::client::comparisons;
 
 /// The most ids in an advised command.
@@ -70,16 +71,18 @@ impl GoodSnapshots {
         listed: &[SnapshotRecord],
         good_until: Option<UnixMillis>,
     ) -> Self {
-        let loss = FirstLoss::of(listed);
+        let attacks = Attack::all_of(listed);
         let mut chosen = Vec::new();
-        if good_until.is_none() || loss.is_some() {
+        if good_until.is_none() || !attacks.is_empty() {
             chosen.extend(state_at(Moment::LastGood, listed));
         }
         // A job without a hold may have stored a part of the attack too.
-        if let Some(loss) = &loss {
-            chosen.extend(state_at(Moment::At(loss.last_good), listed));
-            chosen.extend(state_at(Moment::At(UnixMillis(loss.first_seen.0.saturating_sub(1))), listed));
+        for attack in &attacks {
+            chosen.extend(state_at(Moment::At(attack.last_good), listed));
+            chosen.extend(state_at(Moment::At(UnixMillis(attack.first_seen.0.saturating_sub(1))), listed));
         }
+        let good = good_ids(listed);
+        chosen.retain(|snapshot| good.contains(&snapshot.id));
 
         let mut restore_time = good_until;
         let warning = match good_until {
@@ -87,18 +90,19 @@ impl GoodSnapshots {
                 let state = state_at(Moment::At(time), listed);
                 let is_too_late = state.iter().any(|snapshot| snapshot.is_after_loss());
                 chosen.extend(state);
-                let earlier_loss = loss.filter(|_| is_too_late);
-                restore_time = earlier_loss.as_ref().map(|loss| loss.last_good).or(restore_time);
-                earlier_loss.map(too_late_warning)
+                let restorable = attacks.iter().rfind(|attack| attack.last_good <= time && attack.follows_good_state);
+                let earlier_attack = restorable.or(attacks.first()).filter(|_| is_too_late);
+                restore_time = earlier_attack.map(|attack| attack.last_good).or(restore_time);
+                earlier_attack.map(too_late_warning)
             }
             None => {
                 let uncompared = last_compared(&review, listed);
                 let is_compared = uncompared.is_empty();
                 chosen.extend(uncompared);
-                if is_compared { doubt_about_holds(loss) } else { Some(UNCOMPARED.to_owned()) }
+                if is_compared { doubt_about_holds(attacks.last()) } else { Some(UNCOMPARED.to_owned()) }
             }
         };
-        chosen.retain(|snapshot| !snapshot.looks_attacked());
+        chosen.retain(|snapshot| !snapshot.is_after_loss());
 
         let by_time: BTreeSet<_> = chosen.iter().map(|snapshot| (snapshot.taken_at(), snapshot.id)).collect();
         let newest = by_time.last().map(|(time, _)| *time);
@@ -148,48 +152,27 @@ fn state_at(moment: Moment, listed: &[SnapshotRecord]) -> Vec<&SnapshotRecord> {
     state
 }
 
-/// The earliest loss that keeps a series from being good up to its newest snapshot.
-struct FirstLoss {
-    /// The time of the last good snapshot of that series.
-    last_good: UnixMillis,
-    /// The time of the first later snapshot, in any series, that is not good.
-    first_seen: UnixMillis,
-    /// Whether a series without a noticed loss has a snapshot after `last_good`.
-    has_unheld_series: bool,
-}
-
-impl FirstLoss {
-    fn of(listed: &[SnapshotRecord]) -> Option<Self> {
-        let ids =
-            |snapshots: Vec<&SnapshotRecord>| snapshots.iter().map(|snapshot| snapshot.id).collect::<BTreeSet<_>>();
-        let newest = ids(Moment::Now.newest_of_each_series(listed));
-        let good = ids(Moment::LastGood.snapshots(listed));
-        let last_of_series = Moment::LastGood.newest_of_each_series(listed).into_iter();
-        let (unheld, ended): (Vec<_>, Vec<_>) = last_of_series.partition(|snapshot| newest.contains(&snapshot.id));
-
-        let last_good = ended.into_iter().map(SnapshotRecord::taken_at).min()?;
-        let bad_times = listed.iter().filter(|snapshot| !good.contains(&snapshot.id)).map(SnapshotRecord::taken_at);
-        let first_seen = bad_times.filter(|time| *time > last_good).min().unwrap_or(last_good);
-        let has_unheld_series = unheld.iter().any(|snapshot| snapshot.taken_at() > last_good);
-        Some(Self { last_good, first_seen, has_unheld_series })
+/// The warning for an admin who has given no time, if the holds may have missed the latest attack or a part of it.
+fn doubt_about_holds(attack: Option<&Attack>) -> Option<String> {
+    let Some(attack) = attack else { return Some(UNNOTICED.to_owned()) };
+    if !attack.has_unheld_series {
+        return None;
     }
-}
-
-/// The warning for an admin who has given no time, if the holds may have missed the attack or a part of it.
-fn doubt_about_holds(loss: Option<FirstLoss>) -> Option<String> {
-    let Some(loss) = loss else { return Some(UNNOTICED.to_owned()) };
-    loss.has_unheld_series.then(|| {
-        format!(
-            "Not every job has a hold, and the newest snapshots of the others count as good. If they are not, repeat \
-             the lockout with the time {}, before any machine takes over.",
-            loss.last_good.utc()
-        )
-    })
+    let time = attack.last_good.utc();
+    // A recovery of the whole machine at that time would bring back the files of an earlier attack.
+    let step = if attack.follows_good_state {
+        format!("repeat the lockout with the time {time}, before any machine takes over")
+    } else {
+        format!("restore only those jobs as they were at {time}, because another one had an earlier loss")
+    };
+    Some(format!(
+        "Not every job has a hold, and the newest snapshots of the others count as good. If they are not, {step}."
+    ))
 }
 
 /// The warning for an admin whose time lies within the attack.
-fn too_late_warning(loss: FirstLoss) -> String {
-    let time = loss.last_good.utc();
+fn too_late_warning(attack: &Attack) -> String {
+    let time = attack.last_good.utc();
     format!("Warning: that time is after a loss, so the command has {time}. If the loss was intended, put yours back.")
 }
 
@@ -250,6 +233,22 @@ mod tests {
     fn a_job_without_a_hold_keeps_its_snapshot_from_before_the_loss_was_seen() {
         let history = [of(2, 1), held(of(1, 2)), of(2, 3), of(2, 4), attacked(of(1, 5)), of(2, 6)];
         assert_eq!(choose(&history, None).ids, [1, 2, 4, 6].map(id));
+    }
+
+    fn after_loss(mut snapshot: ReviewedSnapshot) -> ReviewedSnapshot {
+        snapshot.record.more.set(SnapshotRecord::AFTER_LOSS, &());
+        snapshot
+    }
+
+    #[test]
+    fn a_second_lockout_pins_nothing_of_the_first_attack_and_advises_the_time_of_the_second() {
+        let first_attack =
+            [of(1, 1), of(2, 2), after_loss(of(2, 3)), held(of(3, 4)), attacked(of(1, 5)), attacked(of(3, 6))];
+        let second_attack = [of(2, 7), held(of(1, 8)), attacked(of(1, 9)), of(2, 10)];
+        let good = choose(&[&first_attack[..], &second_attack[..]].concat(), None);
+        assert_eq!(good.ids, [1, 4, 7, 8, 10].map(id));
+        let warning = good.warning.unwrap();
+        assert!(warning.contains("restore only those jobs as they were at 1970-01-09 00:00:00 UTC"), "{warning}");
     }
 
     #[test]
