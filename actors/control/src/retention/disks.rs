@@ -9,6 +9,7 @@ use protocol::{ids::LeaseId, limits, replicated::Coverage};
 
 use super::{
     ClientHolds, KeepReason,
+    ended_attacks::EndedAttack,
     measured::{MeasuredSnapshot, with_expected_sizes},
     thresholds::TINY_SIZE,
 };
@@ -132,14 +133,28 @@ pub(super) fn has_moved_disk(before: &MeasuredSnapshot<'_>, after: &MeasuredSnap
 
 impl ClientHolds {
     /// A disk that returns may be a blank replacement, so its hold lasts until half of the lost size is back too.
-    pub(super) fn add_replaced_disks(&mut self, series: &[MeasuredSnapshot<'_>], released_through: Option<LeaseId>) {
+    pub(super) fn add_replaced_disks(
+        &mut self,
+        series: &[MeasuredSnapshot<'_>],
+        ended_attacks: &[EndedAttack],
+        released_through: Option<LeaseId>,
+    ) {
         let mut held = Vec::new();
         for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
             let Some(bytes) = bytes_with_disk_back(series, index) else { continue };
             let back = series[index + 2..].iter().filter(|snapshot| snapshot.extent.size.bytes >= bytes);
             let is_released = Some(series[index + 1].record.commit.lease) <= released_through;
-            if !is_released && self.needs_hold(before, back) {
-                held.push((before.record.id, KeepReason::BeforeMissingSource));
+            if is_released || !self.needs_hold(before, back) {
+                continue;
+            }
+
+            // Encrypted files are larger than the restored ones, but have about as many chunks.
+            let chunks = before.extent.size.chunks.midpoint(series[index + 1].extent.size.chunks);
+            let has_refilled_disk =
+                |attack: &&EndedAttack| attack.includes(&series[index + 1]) && attack.restored_chunks > chunks;
+            match ended_attacks.iter().filter(|attack| attack.includes(before)).find(has_refilled_disk) {
+                Some(attack) => self.keep_after_attack(series, before, attack),
+                None => held.push((before.record.id, KeepReason::BeforeMissingSource)),
             }
         }
         self.held.extend(held.into_iter().take(limits::HOLDS_MAX));

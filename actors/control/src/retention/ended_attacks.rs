@@ -10,7 +10,10 @@ use std::{collections::BTreeMap, ops::Range};
 use protocol::time::UnixMillis;
 
 use super::{
-    backup_change::BackupChange, loss_periods::encrypted_slice_base, measured::MeasuredSnapshot, thresholds::is_undone,
+    backup_change::BackupChange,
+    loss_periods::encrypted_slice_base,
+    measured::MeasuredSnapshot,
+    thresholds::{has_halved, is_about_as_large, is_undone},
 };
 
 /// The snapshots from the beginning of an attack until the data from before it was back.
@@ -19,6 +22,8 @@ pub(super) struct EndedAttack {
     pub sequences: Range<u64>,
     /// The time of that snapshot.
     pub ended_at: UnixMillis,
+    /// The number of its chunks.
+    pub restored_chunks: u64,
     /// The sequence numbers of the records that this is derived from.
     pub records: Vec<u64>,
 }
@@ -28,6 +33,7 @@ impl EndedAttack {
     pub fn all_of(series: &[MeasuredSnapshot<'_>]) -> Vec<Self> {
         let mut attacks = Self::with_ended_hold(series);
         attacks.extend(Self::with_undone_encryption(series));
+        attacks.extend(Self::with_size_back(series));
         attacks
     }
 
@@ -43,12 +49,8 @@ impl EndedAttack {
             {
                 let good = encrypted_slice_base(series, first);
                 let start = good.map_or(first, |good| good + 1);
-                let records = good.into_iter().chain([start, first, index]);
-                attacks.push(Self {
-                    sequences: series[start].sequence()..snapshot.sequence(),
-                    ended_at: snapshot.record.at,
-                    records: records.map(|position| series[position].sequence()).collect(),
-                });
+                let records = good.into_iter().chain([start, first, index]).map(|position| series[position].sequence());
+                attacks.push(Self::between(&series[start], snapshot, records.collect()));
             }
         }
         attacks
@@ -63,11 +65,8 @@ impl EndedAttack {
             for loss in losses {
                 let Some(change): Option<&BackupChange<'_, '_>> = encryptions.get(&loss.base) else { continue };
                 if is_undone(change.lost, loss.size.minus(change.after.excluded_data())) {
-                    attacks.push(Self {
-                        sequences: change.after.sequence()..snapshot.sequence(),
-                        ended_at: snapshot.record.at,
-                        records: vec![loss.base, change.after.sequence(), snapshot.sequence()],
-                    });
+                    let records = vec![loss.base, change.after.sequence(), snapshot.sequence()];
+                    attacks.push(Self::between(change.after, snapshot, records));
                     encryptions.remove(&loss.base);
                 }
             }
@@ -76,6 +75,32 @@ impl EndedAttack {
             }
         }
         attacks
+    }
+
+    /// The encryptions that doubled the series, and whose files were replaced by unencrypted ones of the earlier size.
+    /// Nothing else shows the restore of a small job without a hold, because it is compared with no earlier snapshot.
+    fn with_size_back(series: &[MeasuredSnapshot<'_>]) -> Vec<Self> {
+        let changes = BackupChange::all_of(series);
+        let mut attacks = Vec::new();
+        for (index, restore) in changes.iter().enumerate().filter(|(_, change)| !change.after.was_attacked) {
+            let Some(encryption) = restore.replaced_encryption(&changes[..index]) else { continue };
+            let good_size = encryption.before.extent.size;
+            let had_doubled = has_halved(encryption.after.extent.size, good_size);
+            if had_doubled && is_about_as_large(good_size, restore.after.extent.size) {
+                let records = [encryption.sequences(), restore.sequences()].concat();
+                attacks.push(Self::between(encryption.after, restore.after, records));
+            }
+        }
+        attacks
+    }
+
+    fn between(first: &MeasuredSnapshot<'_>, restored: &MeasuredSnapshot<'_>, records: Vec<u64>) -> Self {
+        Self {
+            sequences: first.sequence()..restored.sequence(),
+            ended_at: restored.record.at,
+            restored_chunks: restored.extent.size.chunks,
+            records,
+        }
     }
 
     /// Whether the snapshot is from the time of this attack.

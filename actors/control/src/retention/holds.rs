@@ -156,13 +156,13 @@ impl ClientHolds {
             }
             let ended_attacks = EndedAttack::all_of(series);
             holds.add_shrunk(series, &ended_attacks, released_through);
-            holds.ended_attacks.insert(*key, ended_attacks.into_iter().map(|attack| attack.sequences).collect());
             holds.add_lost_disks(series, released_through);
-            holds.add_replaced_disks(series, released_through);
+            holds.add_replaced_disks(series, &ended_attacks, released_through);
             holds.add_changed(series, &changes);
             holds.add_mostly_excluded(series, released_through);
             holds.add_intact_predecessors(series);
             holds.add_last_good(series);
+            holds.ended_attacks.insert(*key, ended_attacks.into_iter().map(|attack| attack.sequences).collect());
             let is_held = |snapshot: &&MeasuredSnapshot<'_>| holds.held.contains_key(&snapshot.record.id);
             let attacked = series.iter().filter(|snapshot| snapshot.looks_attacked).filter(is_held);
             holds.held_and_attacked.extend(attacked.map(|snapshot| snapshot.record.id));
@@ -221,6 +221,19 @@ impl ClientHolds {
             self.kept_without_alert.insert(before.record.id);
         }
         false
+    }
+
+    /// Keeps a snapshot of an ended attack for a while, in place of a hold for its size. It may have files that were
+    /// created during the attack, and that the restore has not brought back.
+    pub(super) fn keep_after_attack(
+        &mut self,
+        series: &[MeasuredSnapshot<'_>],
+        snapshot: &MeasuredSnapshot<'_>,
+        attack: &EndedAttack,
+    ) {
+        if series.last().is_some_and(|last| last.record.at.millis_since(attack.ended_at) <= KEEP_AFTER_CHANGE_MS) {
+            self.kept_without_alert.insert(snapshot.record.id);
+        }
     }
 
     /// Holds the snapshots from which a change of the policy has left almost nothing, until that is undone.
@@ -292,13 +305,9 @@ impl ClientHolds {
                 continue;
             }
 
-            let Some(attack) = ended_attacks.iter().find(|attack| attack.includes(before)) else {
-                held.push((before.record.id, KeepReason::BeforeShrinking));
-                continue;
-            };
-            // It may have files that were created during the attack, and that the restore has not brought back.
-            if series.last().is_some_and(|last| last.record.at.millis_since(attack.ended_at) <= KEEP_AFTER_CHANGE_MS) {
-                self.kept_without_alert.insert(before.record.id);
+            match ended_attacks.iter().find(|attack| attack.includes(before)) {
+                Some(attack) => self.keep_after_attack(series, before, attack),
+                None => held.push((before.record.id, KeepReason::BeforeShrinking)),
             }
         }
         self.held.extend(held.into_iter().take(limits::HOLDS_MAX));

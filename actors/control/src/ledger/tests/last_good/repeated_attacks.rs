@@ -14,7 +14,7 @@ struct Chunk {
 }
 
 fn size_of<'a>(chunks: impl Iterator<Item = &'a Chunk>) -> TreeSize {
-    let sizes = chunks.map(|chunk| TreeSize { chunks: 1, bytes: if chunk.is_encrypted { 80_000 } else { 50_000 } });
+    let sizes = chunks.map(|chunk| TreeSize { chunks: 1, bytes: if chunk.is_encrypted { 150_000 } else { 50_000 } });
     sizes.fold(TreeSize::default(), TreeSize::plus)
 }
 
@@ -51,8 +51,8 @@ impl Office {
         self
     }
 
-    fn delete(&mut self, folder: &str) -> &mut Self {
-        self.folders.get_mut(folder).unwrap().clear();
+    fn delete_all_but(&mut self, folder: &str, files_left: usize) -> &mut Self {
+        self.folders.get_mut(folder).unwrap().truncate(files_left);
         self
     }
 
@@ -72,7 +72,8 @@ impl Office {
             let previous = self.desk.last_sequences.get(&series_of_job(job)).map(|sequence| &self.stored[sequence]);
             let new_chunks = chunks.iter().filter(|chunk| previous.is_none_or(|previous| !previous.contains(chunk)));
             let encrypted = new_chunks.filter(|chunk| chunk.is_encrypted).count() as u64;
-            let extent = Extent { size: size_of(chunks.iter()), ..Extent::default() };
+            let emptied = if chunks.is_empty() { vec![7] } else { Vec::new() };
+            let extent = Extent { size: size_of(chunks.iter()), coverage: Coverage { mounted: Vec::new(), emptied } };
             let lost = |base| size_of(self.stored[&base].difference(&chunks));
             let id = self.desk.record_backup(job, extent, encrypted, lost);
             self.stored.insert(self.desk.last_sequences[&series_of_job(job)], chunks);
@@ -143,7 +144,7 @@ fn a_job_that_was_encrypted_and_deleted_beside_an_old_hold_is_good_after_its_res
         office.put_back("shop").back_up(["shop"]);
 
         let [encrypted] = office.encrypt("shop").back_up(["shop"]);
-        office.delete("shop").back_up(["shop"]);
+        office.delete_all_but("shop", 1).back_up(["shop"]);
         office.pin(encrypted);
         let [restored] = office.put_back("shop").back_up(["shop"]);
         assert_eq!(office.held(), [usb], "{shop_files}");
@@ -187,13 +188,13 @@ fn an_encrypted_dump_stays_usual_after_an_older_one_was_restored() {
 
 #[test]
 fn the_hold_on_encrypted_files_that_were_deleted_ends_with_the_restore() {
-    for folders in [&["docs", "work"][..], &["docs"], &["work"]] {
+    for (folders, files_left) in [(&["docs", "work"][..], 0), (&["docs", "work"], 1), (&["docs"], 1), (&["work"], 1)] {
         let (mut office, _) = Office::new(30);
         for folder in folders {
             office.encrypt(folder);
         }
         let [_, encrypted] = office.back_up(["main", "main"]);
-        office.delete("docs").delete("work").back_up(["main"]);
+        office.delete_all_but("docs", files_left).delete_all_but("work", 0).back_up(["main"]);
         assert!(office.held().contains(&encrypted));
 
         office.put_back("docs").put_back("work").back_up(["main"]);
