@@ -21,6 +21,10 @@ use crate::{
 /// The primary's ledger backup follows an enrollment within seconds. This leaves a margin for a busy machine.
 const LEDGER_BACKUP_DELAY_MAX: Duration = Duration::from_secs(30);
 
+fn word_after<'a>(text: &'a str, words: &str) -> Option<&'a str> {
+    text.split_once(words)?.1.split_whitespace().next()
+}
+
 impl Household {
     fn destroy_primary(&mut self) {
         self.server = None;
@@ -28,17 +32,22 @@ impl Household {
         self.hidden_rot.remove(&Location::Primary);
     }
 
-    pub fn lose_primary(&mut self) -> Checked {
-        let survivors = self.expect_damage()?;
+    /// Starts the server with an empty disk, and returns the error of its first attempt.
+    pub fn replace_primary_disk(&mut self) -> Checked<String> {
         self.destroy_primary();
         let refusal = output(&self.shell.run(ADMIN, &format!("node run --config {SERVER_CONFIG}")));
-        let word_after = |words: &str| refusal.split_once(words)?.1.split_whitespace().next();
-        let Some(marker) = word_after("remove ").filter(|file| Path::new(file).starts_with(self.shell.path("home")))
-        else {
+        let is_in_home = |file: &&str| Path::new(file).starts_with(self.shell.path("home"));
+        let Some(marker) = word_after(&refusal, "remove ").filter(is_in_home) else {
             return Rule::AdviceRuns.broken("the server does not say how to start on a new disk");
         };
         fs::remove_file(marker).unwrap();
         self.restart_server();
+        Ok(refusal)
+    }
+
+    pub fn lose_primary(&mut self) -> Checked {
+        let survivors = self.expect_damage()?;
+        let refusal = self.replace_primary_disk()?;
 
         // The issue names a cure for each possible cause, and the admin knows that the disk is new.
         let mut refill = None;
@@ -49,7 +58,7 @@ impl Household {
         })?;
         let Some(refill) = refill else { return Rule::AdviceCures.broken("no issue says how to fill the new disk") };
         let fill_in = |arg: &String| {
-            let value = word_after(&format!(" {arg} is ")).filter(|_| is_placeholder(arg));
+            let value = word_after(&refusal, &format!(" {arg} is ")).filter(|_| is_placeholder(arg));
             value.unwrap_or(arg).to_owned()
         };
         let said = self.run_advised(ADMIN, &refill.iter().map(fill_in).collect::<Vec<_>>().join(" "))?;
@@ -65,12 +74,12 @@ impl Household {
 
     /// The advice must bring back the newest copied snapshot, whichever disk has it. An original is forgotten, and is
     /// judged when the advice gives up its replacement.
-    fn check_refilled(&self, survivors: &[Vec<Listed>]) -> Checked {
+    pub fn check_refilled(&self, survivors: &[Vec<Listed>]) -> Checked {
         for (index, copied) in survivors.iter().enumerate() {
             let machine = &self.machines[index];
             let Some(newest) = copied.iter().rfind(|snapshot| !machine.was_rewritten(snapshot)) else { continue };
             let is_back = self.restores(index, newest, Location::Primary)?;
-            Rule::AdviceCures.require(is_back, format!("the refill has left out {}", newest.id))?;
+            Rule::AdviceCures.require(is_back, format!("the new primary lacks {}", newest.id))?;
         }
         Ok(())
     }

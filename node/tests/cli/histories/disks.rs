@@ -16,15 +16,18 @@ pub const DISKS: [Location; 2] = [Location::Even, Location::Odd];
 /// A day more than the default `--max-age` of a disk.
 const LATE_MS: u64 = 15 * 86_400_000;
 
+#[derive(Default)]
 pub struct Disk {
     /// The name of its copy in the cluster.
     pub name: String,
-    port: u16,
+    pub port: u16,
     last_round_ms: u64,
     /// The root key at that time.
     pub root_key: String,
     /// The recovery sheet that was printed then.
     pub sheet: String,
+    /// Whether it has had no round since the cluster was rebuilt.
+    pub is_unchecked: bool,
 }
 
 impl Location {
@@ -53,7 +56,12 @@ impl Household {
         let named = self.disks.iter().find(|(_, disk)| line.split(' ').any(|word| word == disk.name));
         let Some((&location, _)) = named else { return self.shell.change(ADMIN, line) };
 
-        let done = self.run_plugged_in(location, line);
+        let mut done = self.run_plugged_in(location, line);
+        let must_adopt = !is_round_finished(&done) && output(&done).contains("--adopt");
+        if must_adopt && self.disks[&location].is_unchecked {
+            self.run_plugged_in(location, &format!("{} --adopt", self.add_command(location)));
+            done = self.run_plugged_in(location, line);
+        }
         if is_round_finished(&done) && !line.contains("copy free") {
             self.record_round(location);
         }
@@ -90,6 +98,7 @@ impl Household {
         }
         let disk = self.disks.get_mut(&location).unwrap();
         disk.last_round_ms = self.shell.now_ms();
+        disk.is_unchecked = false;
         disk.root_key = fs::read_to_string(self.shell.path("home/root.json")).unwrap();
         disk.sheet = self.shell.run(ADMIN, "sheet").stdout;
     }
@@ -100,20 +109,18 @@ impl Household {
         self.hidden_rot.remove(&location);
         self.disks_added += 1;
         let name = format!("{}-{}", location.mount_point(), self.disks_added);
-        let disk = Disk { name, port: reserve_port(), last_round_ms: 0, root_key: String::new(), sheet: String::new() };
-        self.disks.insert(location, disk);
-        self.set_up_disk(location, "")
-    }
-
-    fn set_up_disk(&mut self, location: Location, options: &str) -> Checked {
-        let Disk { name, port, .. } = &self.disks[&location];
-        let line = format!("storage copy add {name} --dir usb --any-dir --no-service --port {port} {options}");
-        let done = self.run_with_disk(&line);
+        self.disks.insert(location, Disk { name, port: reserve_port(), ..Disk::default() });
+        let done = self.run_with_disk(&self.add_command(location));
         Rule::CommandSucceeds.require(is_round_finished(&done), "the disk is not added")
     }
 
-    /// Brings the disks back into service, which is the manual's first step after a rebuild. The ledger backup may be
-    /// older than a disk.
+    fn add_command(&self, location: Location) -> String {
+        let Disk { name, port, .. } = &self.disks[&location];
+        format!("storage copy add {name} --dir usb --any-dir --no-service --port {port}")
+    }
+
+    /// Follows a rebuild, whose ledger backup may be older than a disk. The disks that it knows stay away until their
+    /// next visits.
     pub fn reconnect_disks(&mut self) -> Checked {
         let copies = self.shell.list("storage copy list", "copies")?;
         self.disks.retain(|_, disk| copies.iter().any(|copy| copy["name"] == *disk.name));
@@ -124,15 +131,9 @@ impl Household {
         }
 
         for location in DISKS {
-            let Some(disk) = self.disks.get(&location) else {
-                self.add_disk(location)?;
-                continue;
-            };
-            let line = format!("storage copy run {}", disk.name);
-            let done = self.run_with_disk(&line);
-            if !is_round_finished(&done) {
-                Rule::DiskContinues.require(output(&done).contains("--adopt"), format!("`{line}` names no cure"))?;
-                self.set_up_disk(location, "--adopt")?;
+            match self.disks.get_mut(&location) {
+                Some(disk) => disk.is_unchecked = true,
+                None => self.add_disk(location)?,
             }
         }
         Ok(())
@@ -141,10 +142,11 @@ impl Household {
     /// After a round that succeeds, the disk has every machine's newest snapshot.
     pub fn visit(&mut self, location: Location) -> Checked {
         let disk = self.disks.get(&location).expect("only a removable disk can be visited");
+        let rule = if disk.is_unchecked { Rule::DiskContinues } else { Rule::CommandSucceeds };
         let done = self.run_with_disk(&format!("storage copy run {}", disk.name));
         if done.code != 0 || !self.hidden_rot.is_empty() {
             let is_full = self.full.is_some() && done.code == 1;
-            return Rule::CommandSucceeds.require(is_round_finished(&done) || is_full, "the round has failed");
+            return rule.require(is_round_finished(&done) || is_full, "the round has failed");
         }
         for index in 0..self.machines.len() {
             if let Some(newest) = self.standing(index)?.whole().last() {

@@ -51,7 +51,7 @@ const KINDS: [Kind; 17] = [
     ],
     &["rot primary|primary|even|odd 0|1|2|3|4|5|6|7|8|9|10|11"],
     &["fill primary|even|odd"],
-    &["lose-primary"],
+    &["lose-primary|promote"],
     &["lose-server|roll-back"],
     &["fire|fire-and-paper"],
     &["recover WHO", "recover WHO", "recover WHO --full-disk"],

@@ -43,6 +43,10 @@ impl Household {
     }
 
     fn check_holding(&mut self, index: usize, snapshot: &Listed, location: Location, is_claimed: bool) -> Checked {
+        // A disk of unknown contents counts as one that lacks everything.
+        if self.disks[&location].is_unchecked && !is_claimed {
+            return Ok(());
+        }
         let name = self.disks[&location].name.clone();
         // Restores are slow, so each claim is tested once until something rots.
         if !self.tested_holdings.insert((name.clone(), snapshot.id.clone(), is_claimed)) {

@@ -16,6 +16,7 @@ mod machine;
 mod overlaps;
 mod policies;
 mod previews;
+mod promotion;
 mod recovery;
 mod rewrites;
 mod rollback;
@@ -37,6 +38,8 @@ use self::{household::Household, rules::Fault, shell::Shell, steps::Step};
 const SHORT_STEPS: u64 = 5;
 const LONG_STEPS: u64 = 24;
 const CASES_AT_ONCE: usize = 3;
+/// Ends the search for seeds with a step whose name is mistyped.
+const SEEDS_DRAWN_MAX: usize = 100_000;
 
 /// This seed draws ransomware in the same backup as an exclusion, under a short retention.
 const RANSOMWARE_SEED: u64 = 146_083;
@@ -100,9 +103,17 @@ fn play_case(file: &Path) -> bool {
 #[ignore = "searches for new faults; run `just histories`"]
 fn fresh_seeds_keep_every_rule() {
     let first = setting("FROM").unwrap_or_else(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs());
+    let wanted = env::var("NUTHATCH_HISTORY_WITH").unwrap_or_default();
+    let has_wanted_step =
+        |history: &[String]| wanted.split(',').any(|step| history.iter().any(|line| line.starts_with(step)));
+    let drawn = (first..).map(|seed| (seed, draw::history(seed, setting("STEPS").unwrap_or(LONG_STEPS))));
+    let chosen = drawn.take(SEEDS_DRAWN_MAX).filter(|(_, history)| has_wanted_step(history));
+    let count = setting("SEEDS").unwrap_or(10) as usize;
+    let chosen: Vec<_> = chosen.take(count).collect();
+    assert_eq!(chosen.len(), count, "too few seeds draw one of the steps {wanted:?}");
+
     let mut failed = Vec::new();
-    for seed in first..first + setting("SEEDS").unwrap_or(10) {
-        let history = draw::history(seed, setting("STEPS").unwrap_or(LONG_STEPS));
+    for (seed, history) in chosen {
         eprintln!("Seed {seed}: {}.", history.join("; "));
         let Err(mut failure) = play(&history) else {
             eprintln!("Seed {seed} passes.");

@@ -34,6 +34,7 @@ impl Household {
         self.restart_server();
         self.shell.succeed(ADMIN, "storage prune --enable")?;
         self.check_survivors(&survivors)?;
+        self.reconnect_disks()?;
         self.reconnect_machines()
     }
 }

@@ -189,6 +189,8 @@ pub enum Step {
     },
     /// An empty disk replaces the server's.
     LosePrimary,
+    /// The server's disk dies. The disk that had the last round is promoted, until the backups move to a new one.
+    Promote,
     /// The cluster is rebuilt from the server's disk.
     LoseServer,
     /// The server goes back to an image from before each machine's last backup. Its disk does not.
@@ -288,6 +290,7 @@ impl Household {
             Step::Rot { location, age } => self.rot(*location, *age),
             Step::Fill { location } => self.fill(*location),
             Step::LosePrimary => self.lose_primary(),
+            Step::Promote => self.promote_disk(),
             Step::LoseServer => self.lose_server(),
             Step::RollBack => self.roll_back_server(),
             Step::Fire => self.fire(),
