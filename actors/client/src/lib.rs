@@ -67,6 +67,7 @@ pub use self::{
         local::LocalReader,
         running::{RestorePublisher, running_restore},
         shares::{NewShare, OwnShare},
+        space::SpaceCheck,
     },
     state::formats::{LocalBackupProgress, UnfinishedRecovery},
 };

@@ -51,6 +51,7 @@ pub use chunker::ChunkCutter;
 pub use contains::{PathSearch, search_path};
 pub use context::RepoContext;
 pub use damaged_objects::DamagedObjects;
+pub use data_dirs::DataDir as RoleDirectory;
 pub use decrypt::ChunkDecryptor;
 pub use diff::{
     AddedData, AddedPath, ChangeKind, DiffRun, DiffSummary, PathChange, compare_snapshots, diff, find_added_data,
@@ -76,10 +77,10 @@ pub use region::PathRegion;
 pub use relay::AgentRelay;
 pub use restore::{
     AffectedEntries, CloudOnlyItems, ContinuedRestore, DataDirGuard, DeletionOutcome, DeletionPlan, DeviceRestore,
-    HardLinks, LinkRelation, OlderEntries, OverwritePolicy, PASSWD_PATH, RestoreAction, RestoreListener,
-    RestoreOptions, RestoreOutcome, RestoreRun, RestoreSelection, SkippedAttributes, StaleJournal, SupersededEntry,
-    TargetLimitations, WithdrawalOutcome, is_device_path, plan_deletion, restore, restore_size, restore_with_total,
-    withdraw_superseded,
+    DiskNeed, HardLinks, LinkRelation, OlderEntries, OverwritePolicy, PASSWD_PATH, RestoreAction, RestoreListener,
+    RestoreOptions, RestoreOutcome, RestoreRun, RestoreSelection, SkippedAttributes, SpaceNeeds, SpacePrecision,
+    StaleJournal, SupersededEntry, TargetLimitations, WithdrawalOutcome, is_device_path, plan_deletion, restore,
+    restore_size, restore_with_total, withdraw_superseded,
 };
 pub use rewrite::{OtherName, OtherNameSearch, ReplacementSnapshot, SnapshotRemoval, SnapshotRewriter};
 pub use sizes::{DirectorySize, DirectorySizer, LargestItems};

@@ -27,7 +27,7 @@ use protocol::{
 use repo::{CancellationToken, RepoError};
 
 use crate::{
-    Client, ResourceLimits, RestoreRequest, SnapshotReader,
+    Client, ResourceLimits, RestoreRequest, SnapshotReader, SpaceCheck,
     backup::by_policy::cause_of_error,
     folder_grant::{DEFAULT_RESTORE_DIR, FolderGrant},
     runs::FinishedRun,
@@ -139,11 +139,16 @@ impl Client {
         let options = Default::default();
 
         let request = RestoreRequest { snapshot, path: Some(path), target, options, limits: ResourceLimits::default() };
-        let outcome = self.restore_all(parts.split_request(request), Arc::default(), cancel.clone()).await?;
+        let requests = parts.split_request(request);
+        let shortage = SpaceCheck::new(self, &requests).await.shortage().await;
+        if let Some(shortage) = &shortage {
+            tracing::warn!(?shortage, "an ordered restore may not fit");
+        }
+        let outcome = self.restore_all(requests, Arc::default(), cancel.clone()).await?;
         finished.run.files = outcome.files + outcome.others;
         finished.add_problems(&outcome.problems);
         if outcome.problems.count > 0 {
-            finished.fail(Cause::NOT_RESTORED, "some files could not be restored");
+            finished.fail(Cause::NOT_RESTORED, shortage.as_deref().unwrap_or("some files could not be restored"));
         } else if !parts.is_complete() {
             finished
                 .fail(Cause::NOT_RESTORED, "another job may hold more of the folder: run `nuthatch restore` for it");

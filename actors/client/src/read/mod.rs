@@ -14,6 +14,7 @@ pub(super) mod local;
 mod restore;
 pub(super) mod running;
 pub(super) mod shares;
+pub(super) mod space;
 
 use std::sync::Arc;
 

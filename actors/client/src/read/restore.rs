@@ -8,6 +8,7 @@ use env::Clock;
 use protocol::names::ObjectKey;
 use repo::{
     CancellationToken, RepoContext, RepoError, RepoErrorKind, RepoObjects, RestoreOutcome, RestoreRun, RunProgress,
+    SnapshotView, SpaceNeeds, SpacePrecision,
 };
 
 use super::{RestoreRequest, SnapshotReader, running::RestorePublisher};
@@ -43,6 +44,12 @@ impl PreparedRestore {
         };
         let publisher = if parameters.options.dry_run.is_none() { reader.restore_publisher() } else { None };
         Ok(Self { context, parameters, rescue: reader.rescue_options(), publisher })
+    }
+
+    /// Adds the space that it needs. The restore itself reports what cannot be read.
+    pub async fn add_space(&self, needs: &mut SpaceNeeds, precision: SpacePrecision) {
+        let view = SnapshotView::new(self.context.clone(), self.parameters.segments.clone());
+        let _ = needs.add(&view, self.parameters.clone(), precision).await;
     }
 
     /// Returns the outcome, and the objects that were found missing or damaged.

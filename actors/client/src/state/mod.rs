@@ -286,6 +286,8 @@ declare! {
     pub static LVM_OVERFLOWS: StateEntry = StateEntry { name: client_files::LVM_OVERFLOWS, on_damage: WarnOnUse };
     /// The progress of an unfinished `recover --to`, as JSON.
     pub static RECOVERY: StateEntry = StateEntry { name: "recovery", on_damage: WarnOnUse };
+    /// The answers to the questions of `recover`, as JSON.
+    pub static RECOVERY_ANSWERS: StateEntry = StateEntry { name: "recovery-answers", on_damage: WarnOnUse };
     /// An empty file that is created when an active clone is first seen. From then on the clone's snapshots are not
     /// treated as this machine's, even after it has become a separate client.
     pub static SHARED: StateEntry = StateEntry { name: "shared", on_damage: Harmless };

@@ -30,7 +30,7 @@ use std::{
 use protocol::{
     failure::Failure,
     ids::{ClientId, Hash},
-    replicated::{ClientReport, Enrollment, HealthIssue},
+    replicated::{ClientReport, Enrollment, HealthIssue, IssueKind},
     system::System,
     time::UnixMillis,
     wire::{EarlierGood, Health, RunningBackup},
@@ -155,6 +155,7 @@ impl HealthJudge {
             issues.push(machines::silenced(&machine.command_argument(), silence.until, &silence.reason));
         }
         keep_worst_of_each_kind(&mut issues);
+        advise_recovery_first(&mut issues);
 
         let report = machine.report.map(|report| ClientReport { answers: Vec::new(), ..report.clone() }.with_runs(&[]));
         let mut health = Health {
@@ -307,6 +308,15 @@ impl MachineFacts<'_> {
         let least = values.least_version.as_ref().filter(is_older);
         let version = least.or(values.wanted_version.as_ref().filter(is_older))?;
         Some(machines::outdated(agent, version, least.is_some()))
+    }
+}
+
+/// Replaces the advice to start a backup while a recovery is unfinished, because that backup would lack files.
+fn advise_recovery_first(issues: &mut [HealthIssue]) {
+    let Some(recovering) = issues.iter().find(|issue| issue.kind == IssueKind::Recovering) else { return };
+    let advice = recovering.advice.clone();
+    for issue in issues.iter_mut().filter(|issue| matches!(issue.kind, IssueKind::Late | IssueKind::Unscheduled)) {
+        issue.advice.clone_from(&advice);
     }
 }
 

@@ -67,8 +67,10 @@ pub fn describe_kind(kind: IssueKind) -> IssueDescription {
             .for_user(
                 "The backup settings have changed, and now leave out most files. Ask your admin if that is meant.",
             ),
-        IssueKind::Recovering => row(Warning, "The recovery of {} has not finished")
-            .for_user("The recovery of this computer has not finished, so files may be missing. Tell your admin."),
+        IssueKind::Recovering => row(Warning, "The recovery of {} has not finished").for_user(
+            "The recovery of this computer has not finished, so files may be missing. To continue it, an admin runs \
+                 `nuthatch recover` here.",
+        ),
         IssueKind::Unscheduled => row(Warning, "The scheduled backup of {} is overdue")
             .ending_with_backup()
             .for_user("The scheduled backup has not run for too long. Tell your admin."),

@@ -215,7 +215,10 @@ pub fn read_by_kit(at: UnixMillis) -> HealthIssue {
 
 pub fn unfinished_recovery() -> HealthIssue {
     ProblemText::new("The recovery of this machine has not finished, so it may lack files.")
-        .step("If the recovery has stopped, repeat its command on the machine.")
+        .step(format!(
+            "If the recovery has stopped, run {} on the machine, or repeat its command if that had --to.",
+            Cure::Recover
+        ))
         .otherwise(format!(
             "To do without the remaining files, run {} there. Until then, the snapshots that it reads do not expire.",
             Cure::AbandonRecovery

@@ -21,7 +21,7 @@ mod tests;
 mod toctou_guard;
 mod write;
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use env::files::{Attributes, Kind, Metadata, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE};
 use protocol::{
@@ -45,6 +45,7 @@ pub use self::{
         hard_links::{HardLinks, LinkRelation},
         select::RestoreSelection,
         size_estimate::restore_size,
+        space::{DiskNeed, SpaceNeeds, SpacePrecision},
     },
     superseded::{SupersededEntry, WithdrawalOutcome, withdraw_superseded},
     survey::{ContinuedRestore, journals::StaleJournal},
@@ -147,6 +148,8 @@ pub struct RestoreOptions {
     pub numeric_owners: bool,
     /// Whether owners are mapped by name even then, because the restored list will not become this machine's.
     pub keeps_local_accounts: bool,
+    /// For the name of a user who has no account here, the local account that gets the files.
+    pub substitute_owners: BTreeMap<String, String>,
     /// The data directories in use. Nothing is restored into them.
     pub data_dirs: Vec<PathBuf>,
     /// Turns off the guard against directories that other users may have swapped.

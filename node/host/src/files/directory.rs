@@ -244,6 +244,10 @@ impl Directory for HostDirectory {
 
     fn free_space(&self) -> io::Result<u64> {
         let statistics = rustix::fs::fstatvfs(self.0.descriptor()?.fd())?;
+        // Some file systems, such as ramfs and many of FUSE, do not know their size.
+        if statistics.f_blocks == 0 {
+            return Ok(u64::MAX);
+        }
         // File systems that allocate inodes dynamically report a total of zero.
         if statistics.f_files > 0 && statistics.f_ffree == 0 {
             return Ok(0);

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use actors_client::{RestoreRequest, SnapshotReader};
 use env::{Env, run_blocking};
-use node_host::text::safe_path;
+use node_host::text::{escape_controls, safe_path};
 use protocol::{
     format::tree::Entry,
     path::{Path, PathBuf, from_host},
@@ -15,6 +15,7 @@ use repo::{CancellationToken, DataDirGuard, OverwritePolicy, RestoreAction, Rest
 use crate::{
     error::CliError,
     options::args::DataArgs,
+    selection::{CautionLevel, CautionWording},
     terminal::{
         output::CommandOutput,
         progress::{ProgressLabel, run_with_progress},
@@ -84,6 +85,12 @@ pub async fn original_directory<'a>(
     // The restore reports a path that cannot be read.
     let _ = reader.ls(snapshot, path.to_path_buf(), false, &mut visit).await;
     if is_directory { path } else { path.parent().unwrap_or(path) }
+}
+
+/// The warning for the text of [`actors_client::SpaceCheck::shortage`].
+pub fn shortage_warning(shortage: &str) -> CautionWording {
+    let text = format!("{} Some files will not fit, unless that disk compresses them.", escape_controls(shortage));
+    CautionWording { kind: "no_space", level: CautionLevel::Warning, text, alternative: None }
 }
 
 /// Whether the target exists and has anything in it.

@@ -10,7 +10,10 @@ use node_host::{os, passphrase::Passphrase, text, text_file};
 use protocol::limits::EXCLUDES_BYTES_MAX;
 use zeroize::Zeroizing;
 
-use super::output::{CommandOutput, print_stderr};
+use super::{
+    output::{CommandOutput, print_stderr},
+    signals::StopSignals,
+};
 use crate::error::CliError;
 
 /// The size limit for tokens, passphrases, credentials and configurations, which are read whole.
@@ -91,6 +94,39 @@ pub fn ask(question: &str, default: Option<&str>) -> Result<String, CliError> {
             ("", Some(default)) => return Ok(default.into()),
             (answer, _) => return Ok(answer.into()),
         }
+    }
+}
+
+/// Runs `work` until it ends or a signal stops it. Once a command has listened for signals, Ctrl-C stops nothing else.
+pub async fn until_stopped<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+    let mut signals =
+        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
+    let stopped = || CliError::cancelled("stopped by a signal").hint("Run the same command again to continue.");
+    signals.run_until_signal(work).await.ok_or_else(stopped)?
+}
+
+/// Asks as [`ask`] does, but Ctrl-C stops it even if the command has listened for signals.
+#[allow(clippy::disallowed_methods, reason = "the runtime would wait at its end for a blocking task that still reads")]
+pub async fn ask_or_stop(question: &str, default: Option<&str>) -> Result<String, CliError> {
+    let question = question.to_owned();
+    let default = default.map(String::from);
+    until_stopped(async {
+        let (sender, answer) = tokio::sync::oneshot::channel();
+        std::thread::spawn(move || sender.send(ask(&question, default.as_deref())));
+        answer.await.map_err(|_| CliError::internal("the terminal cannot be read"))?
+    })
+    .await
+}
+
+/// Asks until the answer is yes or no. Ctrl-C and the end of the input are errors, because they are no answer.
+pub async fn confirm_or_stop(question: &str) -> Result<bool, CliError> {
+    let mut question = format!("{question} [y/n]");
+    loop {
+        let answer = ask_or_stop(&question, None).await?;
+        if is_yes(&answer) || is_no(&answer) {
+            return Ok(is_yes(&answer));
+        }
+        question = "Please answer y or n.".into();
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use actors_client::{
-    LocalBackupProgress, is_scheduled, running_restore,
+    LocalBackupProgress, UnfinishedRecovery, is_scheduled, running_restore,
     runs::{self, FinishedRun, JobRuns, NextRunOutlook, RunLog, check_log},
 };
 use actors_net::link::LastRoute;
@@ -11,7 +11,7 @@ use control::{run_outcome::RunOutcome, upgrade::UpgradeState};
 use env::Env;
 use node_host::{human, text};
 use node_session::{
-    advice,
+    advice, command,
     render::{
         activity::{self, RestoringJson, RunningJson},
         cause::CauseText,
@@ -161,6 +161,7 @@ pub(super) fn status(env: &Env, data_dir: &Path, job_rows: JobRows) -> (Schedule
 struct ScheduleState {
     now: UnixMillis,
     has_agent: bool,
+    is_recovering: bool,
     log: RunLog,
     paused_until: Option<UnixMillis>,
     running: Option<LocalBackupProgress>,
@@ -207,6 +208,7 @@ impl ScheduleState {
         Self {
             now: env.clock.now(),
             has_agent,
+            is_recovering: UnfinishedRecovery::load(env).is_some(),
             paused_until: runs::paused_until(env, &log),
             log,
             bytes_per_sec: running.as_ref().and_then(|backup| backup.bytes_per_sec(env)),
@@ -261,7 +263,12 @@ impl ScheduleState {
 
     fn backup_rows(&self, data_dir: &Path, job_rows: JobRows) -> Vec<StatusRow> {
         let mut rows = Vec::new();
-        if !self.has_agent {
+        if self.is_recovering {
+            rows.push(row("Next step", format!("finish the recovery ({})", command!("nuthatch recover").line())));
+        }
+        if !self.has_agent && self.is_recovering {
+            rows.push(row("Next backup", "none until the recovery has finished"));
+        } else if !self.has_agent {
             rows.push(row(
                 "Next backup",
                 format!("none: the agent is not running ({})", advice::start_agent_command(data_dir)),

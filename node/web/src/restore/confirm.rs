@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use actors_client::SpaceCheck;
 use askama::Template;
 use axum::{
     extract::Query,
@@ -10,6 +11,7 @@ use axum::{
 };
 use control::snapshots::SnapshotCaution;
 use node_host::{human, text::safe_path};
+use node_session::restore::target::shortage_warning;
 use protocol::path::{OsStrExt as _, Path};
 use repo::{CancellationToken, RestoreAction, RestoreListener};
 
@@ -140,6 +142,8 @@ impl ConfirmRestorePage {
         let SnapshotItem { snapshot, path, .. } = item;
         let mut frame = state.frame_of(&snapshot.id, Some(path)).await?;
         frame.notices.extend_from_slice(&plan.notices);
+        let space = SpaceCheck::new(&mut **state.catalog.lock_reader().await?, &plan.requests).await;
+        frame.notices.extend(space.shortage().await.map(|text| display::caution_notice(shortage_warning(&text), None)));
         if dry_run_result.as_ref().is_ok_and(|changes| changes.has_withheld) {
             frame.notices.extend(display::caution_notices(&[SnapshotCaution::Withheld], None));
         }

@@ -297,7 +297,7 @@ pub async fn machine_status(env: &Env, link: &ClusterLink) -> Status {
 }
 
 /// The part of the status that does not depend on the memory of a running agent.
-fn saved_status(env: &Env, terms: LocalUserPolicy, is_scheduled: bool, answer: HealthAnswer) -> Status {
+fn saved_status(env: &Env, terms: LocalUserPolicy, is_scheduled: bool, mut answer: HealthAnswer) -> Status {
     let log = RunLog::load(env);
     let all_runs = JobRuns::load_all(env);
     // While `main` is off, the job that has last been complete stands for the machine.
@@ -325,8 +325,12 @@ fn saved_status(env: &Env, terms: LocalUserPolicy, is_scheduled: bool, answer: H
     status = status.with_progress(running.and_then(|running| running.bytes_per_sec(env)), crate::running_restore(env));
     status =
         status.with_jobs(&jobs::health_of_jobs(&all_runs, answer.assessment.as_ref(), is_scheduled, env.clock.now()));
-    if let Some(assessment) = &answer.assessment {
-        status.more.set(ClusterAssessment::EXTENSION, assessment);
+    if let Some(assessment) = &mut answer.assessment {
+        // The report of the recovery may not have reached the orchestrators.
+        if crate::UnfinishedRecovery::load(env).is_some() {
+            assessment.add_unfinished_recovery();
+        }
+        status.more.set(ClusterAssessment::EXTENSION, &*assessment);
     }
     let has_check_failed = log.last_check.as_ref().is_some_and(|last| last.run.failed.is_some());
     LegacyConcern::attach(answer.concern.or(has_check_failed.then_some(LegacyConcern::CheckFailed)), status)

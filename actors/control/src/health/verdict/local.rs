@@ -62,6 +62,11 @@ impl ClusterAssessment {
         Self { at, health, reported_backup }
     }
 
+    /// Adds that the machine's recovery is unfinished, which the machine knows first.
+    pub fn add_unfinished_recovery(&mut self) {
+        add_issue_once(self.health.get_or_insert_default(), Some(IssueKind::Recovering));
+    }
+
     /// Records that the orchestrators refuse the machine's keys, so that every backup fails.
     pub fn locked_out(at: UnixMillis, last: Option<Self>) -> Self {
         let reported_backup = last.as_ref().and_then(|last| last.reported_backup);

@@ -146,7 +146,8 @@ pub struct MachineVerdict {
     pub issues: Vec<IssueKind>,
     /// Its last good backup.
     pub last_good: LastGoodBackup,
-    /// Whether it has a complete snapshot and no critical issue, and its last backup has files.
+    /// Whether it has a complete snapshot and no critical issue, its last backup has files, and no recovery
+    /// is unfinished.
     pub is_protected: bool,
     /// Whether a critical issue stops its backups.
     pub is_blocked: bool,
@@ -178,7 +179,10 @@ impl MachineVerdict {
             grade,
             issues: serious.iter().map(|issue| issue.kind.clone()).collect(),
             last_good: LastGoodBackup::of(health),
-            is_protected: health.newest.is_some() && grade > HealthGrade::Critical && !has(IssueKind::Empty),
+            is_protected: health.newest.is_some()
+                && grade > HealthGrade::Critical
+                && !has(IssueKind::Empty)
+                && !has(IssueKind::Recovering),
             is_blocked: health.issues.iter().any(stops_backups),
             is_manual: has(IssueKind::Manual),
             is_silenced: has(IssueKind::Silenced),

@@ -1,8 +1,8 @@
 //! Maps file owners to local ids, because user and group names may have other numbers than on the machine that was
 //! backed up.
 //!
-//! Invariant: no id is mapped to or from root. If a stored owner has no local account and its id belongs to another
-//! account, its files lose the corresponding setuid or setgid bit. The permissions of such a group are dropped too.
+//! Invariant: no name maps an id to or from root. If a stored owner has no local account and its files go to another
+//! account, they lose the corresponding setuid or setgid bit. The permissions of such a group are dropped too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,6 +62,29 @@ impl IdMapping {
         mapping
     }
 
+    /// Gives the ids of owners without a local account to their substitutes, or to root if those lack one too.
+    fn with_substitutes(
+        mut self,
+        owners: &[Owner],
+        substitutes: &BTreeMap<String, String>,
+        local_id_of: impl Fn(&OsStr) -> Option<u32>,
+    ) -> Self {
+        for Owner { id, name } in owners.iter().filter(|owner| owner.id != 0) {
+            if let Some(substitute) = substitutes.get(&*String::from_utf8_lossy(&name.0))
+                && local_id_of(OsStr::from_bytes(&name.0)).is_none()
+            {
+                self.renumbered.insert(*id, local_id_of(OsStr::from_bytes(substitute.as_bytes())).unwrap_or(0));
+                self.conflicting.insert(*id);
+            }
+        }
+        self
+    }
+
+    /// The number of ids that go to another account although nobody has chosen that.
+    fn mistaken_count(&self) -> usize {
+        self.conflicting.iter().filter(|id| !self.renumbered.contains_key(id)).count()
+    }
+
     /// The local id for a stored one.
     fn local_id(&self, id: u32) -> u32 {
         self.renumbered.get(&id).copied().unwrap_or(id)
@@ -70,11 +93,19 @@ impl IdMapping {
 
 impl OwnerMapping {
     /// Looks up the snapshot's users and groups on this machine.
-    pub fn for_this_machine(manifest: &Manifest, files: &dyn Files, keeps_ids: bool) -> Self {
+    pub fn for_this_machine(
+        manifest: &Manifest,
+        files: &dyn Files,
+        substitutes: &BTreeMap<String, String>,
+        keeps_ids: bool,
+    ) -> Self {
+        let users = IdMapping::by_local_names(&manifest.users, |name| files.user_id(name), |id| files.user(id));
+        let groups = IdMapping::by_local_names(&manifest.groups, |name| files.group_id(name), |id| files.group(id));
         Self {
             keeps_ids,
-            users: IdMapping::by_local_names(&manifest.users, |name| files.user_id(name), |id| files.user(id)),
-            groups: IdMapping::by_local_names(&manifest.groups, |name| files.group_id(name), |id| files.group(id)),
+            users: users.with_substitutes(&manifest.users, substitutes, |name| files.user_id(name)),
+            // A user's private group has the user's name.
+            groups: groups.with_substitutes(&manifest.groups, substitutes, |name| files.group_id(name)),
         }
     }
 
@@ -118,7 +149,7 @@ impl OwnerMapping {
 
     /// The number of unmapped users and groups whose id belongs to another local account.
     pub fn conflicting_count(&self) -> u64 {
-        (self.users.conflicting.len() + self.groups.conflicting.len()) as u64
+        (self.users.mistaken_count() + self.groups.mistaken_count()) as u64
     }
 }
 

@@ -8,6 +8,7 @@ pub(super) mod compare;
 pub(super) mod hard_links;
 pub(super) mod select;
 pub(super) mod size_estimate;
+pub(super) mod space;
 
 use std::sync::Arc;
 
@@ -94,7 +95,9 @@ pub async fn set_up_and_restore(
         let files = context.files.clone();
         let manifest = snapshot.manifest.clone();
         let keeps_ids = prepared.rights.is_root;
-        owners = context.run_blocking(move || OwnerMapping::for_this_machine(&manifest, &*files, keeps_ids)).await;
+        let substitutes = run.options.substitute_owners.clone();
+        let map = move || OwnerMapping::for_this_machine(&manifest, &*files, &substitutes, keeps_ids);
+        owners = context.run_blocking(map).await;
         restores_passwd = !run.options.keeps_local_accounts
             && Box::pin(accounts::will_restore_passwd(&context, (&view, &snapshot), &run, &selector, &prepared))
                 .await?;

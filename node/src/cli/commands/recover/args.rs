@@ -9,18 +9,24 @@ use node_session::{
         paths,
         value_parsers::{address_or_url, job_name},
     },
-    restore::target::OverwriteMode,
+    restore::target::{self, OverwriteMode},
     selection::moment::TypedMoment,
     terminal::json_help,
 };
-use protocol::{job::JobName, path::PathBuf};
+use protocol::{
+    job::JobName,
+    path::{Path, PathBuf},
+};
+use repo::{RestoreOptions, RestoreSelection};
 
-use super::RecoverReport;
+use super::{RecoverReport, answers::Answers};
 
 /// Replace a lost machine, using its kit, a recovery key or escrow.
 ///
 /// Without arguments, a terminal asks for the line from the page's "Replace this machine", for a folder and for the
-/// fifteen words of the recovery key. It restores the files there, and starts the agent once you have moved them.
+/// fifteen words of the recovery key. On Linux, it offers to put the users' folders where they were, and restores the
+/// rest, such as /etc and /var, into that folder. Then it starts the agent. If it is stopped, run it again: it keeps
+/// your answers.
 ///
 /// This machine takes over the lost machine's client, with its name, tags and snapshots, and the old keys stop working.
 /// You need no token and no admin, only the kit and the address of an orchestrator, which is printed on the kit's page.
@@ -90,7 +96,7 @@ pub struct RecoverArgs {
     pub(super) numeric_owners: bool,
     /// As root, restore into directories whose owner or permissions differ from the snapshot, even where another
     /// user could have swapped them. Use it only if nobody else is working in DEST.
-    #[arg(long, requires = "to")]
+    #[arg(long)]
     pub(super) trust_directories: bool,
     /// DEST is the root directory of a Linux system that will boot: also put the client's keys into it.
     #[arg(long, requires = "overwrite")]
@@ -112,9 +118,62 @@ pub struct RecoverArgs {
     /// Whether a terminal has asked for the token and the destination.
     #[arg(skip)]
     pub(super) is_guided: bool,
+    /// Whether `setup` runs it, for the server's own folders.
+    #[arg(skip)]
+    pub(super) is_part_of_setup: bool,
+    /// Whether somebody answers the questions of a guided run.
+    #[arg(skip)]
+    pub(super) may_ask: bool,
+    #[arg(skip)]
+    pub(super) answers: Answers,
     /// The moment that --at meant when the command started.
     #[arg(skip)]
     pub(super) moment: Option<Moment>,
     #[command(flatten)]
     pub(super) data: DataArgs,
+}
+
+impl RecoverArgs {
+    /// The arguments of a guided run whose takeover `setup` has previewed.
+    pub(super) fn for_setup(data: DataArgs, may_ask: bool) -> Self {
+        Self {
+            orchestrators: Vec::new(),
+            kit_file: "-".into(),
+            token_file: None,
+            to: None,
+            at: None,
+            first: Vec::new(),
+            with_jobs: Vec::new(),
+            overwrite: None,
+            exclude: Vec::new(),
+            numeric_owners: false,
+            trust_directories: false,
+            new_system: false,
+            new_kit: false,
+            owner: None,
+            abandon: false,
+            yes: true,
+            is_guided: true,
+            is_part_of_setup: true,
+            may_ask,
+            answers: Answers::default(),
+            moment: None,
+            data,
+        }
+    }
+
+    pub(super) fn restore_options(&self, target: &Path) -> RestoreOptions {
+        RestoreOptions {
+            overwrite: self.overwrite.map(Into::into).unwrap_or_default(),
+            selection: RestoreSelection { exclude: self.exclude.clone(), ..RestoreSelection::default() },
+            numeric_owners: self.numeric_owners,
+            // A guided recovery is on a new installation, whose accounts may have other numbers.
+            keeps_local_accounts: self.is_guided && target.parent().is_some(),
+            substitute_owners: self.answers.substitute_owners.clone(),
+            data_dirs: target::data_dirs(&self.data),
+            trust_directories: self.trust_directories,
+            lets_all_enter_target: true,
+            dry_run: None,
+        }
+    }
 }

@@ -1,16 +1,17 @@
 //! The start and the end of a recovery's stored record, and `recover --abandon`.
 
 use actors_client::snapshots::StateLayer;
-use actors_client::{Client, SnapshotReader as _, UnfinishedRecovery};
+use actors_client::{Client, ClientProfile, SnapshotReader as _, UnfinishedRecovery, state::RECOVERY_ANSWERS};
 use control::{advice::Cure, snapshots::Moment};
 use node_session::{
     error::{CliError, CommandExit},
     options::args::DataArgs,
+    session::client_env,
     terminal::output::CommandOutput,
 };
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord, time::UnixMillis};
 
-use super::{RecoverReport, plan::complete_snapshots};
+use super::{RecoverReport, answers::Answers, plan::complete_snapshots};
 
 /// The record of this run's recovery.
 pub struct StoredRecovery(pub UnfinishedRecovery);
@@ -102,6 +103,10 @@ pub async fn conclude(client: &Client, exit: CommandExit, output: CommandOutput)
 
 /// Runs `recover --abandon`. Without a record, it still corrects the report that an earlier machine may have left.
 pub async fn abandon(data: &DataArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    if Box::pin(forget_answers(data)).await? {
+        output.result(RecoverReport::Abandoned { abandoned: true }, || "Forgot the answers.".into());
+        return Ok(CommandExit::Success);
+    }
     let session = data.open().await?;
     let abandoned = UnfinishedRecovery::load(session.env()).is_some();
     let ended = session.client.end_unfinished_recovery().await;
@@ -114,4 +119,17 @@ pub async fn abandon(data: &DataArgs, output: CommandOutput) -> Result<CommandEx
         }
     });
     Ok(CommandExit::Success)
+}
+
+/// Removes the answers of a guided run. Returns whether they were all that it has left, because it took over no client.
+async fn forget_answers(data: &DataArgs) -> Result<bool, CliError> {
+    let path = data.path()?;
+    if !path.join(RECOVERY_ANSWERS.name).exists() {
+        return Ok(false);
+    }
+    let real = client_env(&path).await?;
+    Answers::forget(real.env());
+    let is_enrolled = ClientProfile::load_enrolled(&*real.env().disk).is_ok();
+    real.close().await;
+    Ok(!is_enrolled)
 }

@@ -2,7 +2,7 @@
 
 use std::{io::IsTerminal as _, path::Path};
 
-use actors_client::ClientRecovery;
+use actors_client::{ClientRecovery, RingOpener};
 use env::Env;
 use node_session::{
     error::CliError,
@@ -15,7 +15,8 @@ use super::RecoverArgs;
 /// The secret that signs the new keys.
 pub enum TakeoverSecret {
     Kit(KitWords),
-    Token(RecoveryToken),
+    /// A token, with the keys for it if they are read already.
+    Token(RecoveryToken, Option<RingOpener>),
     /// None is needed, because this machine has taken over the client and only the restore remains.
     OwnKeys,
 }
@@ -31,7 +32,7 @@ impl TakeoverSecret {
         }
         let mut token = recovery_token::read(path)?;
         token.0.addresses.splice(..0, args.orchestrators.iter().cloned());
-        Ok(Self::Token(token))
+        Ok(Self::Token(token, None))
     }
 
     /// Looks up the client and decrypts its key ring. Returns `None` if this machine has already taken it over.
@@ -44,11 +45,12 @@ impl TakeoverSecret {
                 // With --new-kit, the keys must be replaced even if this machine has already taken over the client.
                 Ok((args.new_kit || !recovery.has_current_keys(env)).then_some(recovery))
             }
-            Self::Token(token) if ClientRecovery::has_used_token(env, token) => Ok(None),
-            Self::Token(token) => {
+            Self::Token(token, _) if ClientRecovery::has_used_token(env, token) => Ok(None),
+            Self::Token(token, opener) => {
                 // Check the token first, so that nobody types fifteen words in vain.
                 let client = ClientRecovery::find_by_token(env, token).await?;
-                Ok(Some(ClientRecovery::with_keys(client, &kit::read_for_token(&args.kit_file)?)?))
+                let opener = opener.clone().map_or_else(|| kit::read_for_token(&args.kit_file), Ok)?;
+                Ok(Some(ClientRecovery::with_keys(client, &opener)?))
             }
         }
     }

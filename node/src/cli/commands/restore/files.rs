@@ -1,10 +1,9 @@
 //! Restores files into a directory, with the parts of other jobs and with `--delete`.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use actors_client::{ResourceLimits, RestoreRequest, SnapshotReader, snapshots::read_job_names};
+use actors_client::{ResourceLimits, RestoreRequest, SnapshotReader, SpaceCheck, snapshots::read_job_names};
 use control::snapshots::{Moment, SnapshotCaution, SnapshotRef, newest_of_other_series};
-use env::Env;
 use node_host::text::escape_controls;
 use node_session::{
     error::{CliError, CommandExit},
@@ -80,7 +79,7 @@ pub(super) async fn restore(
     let requests = resolved.state.split_request(request);
     let deletion = if args.delete { Some(RestoreDeletion::plan(reader, &requests[0], output).await?) } else { None };
     let resume = resume_advice(args, &resolved);
-    let done = run_restore(session.env(), reader, args, requests, &resume, output).await;
+    let done = run_restore(session, reader, args, requests, &resume, output).await;
     drop(locked_reader);
     // What --include has not found may be in another job.
     if done.is_err() && !args.include.is_empty() {
@@ -159,13 +158,14 @@ pub(super) fn combined_exit(
 
 /// Checks the target and runs the restore. Returns its outcome, its duration in seconds and its final progress.
 async fn run_restore(
-    env: &Env,
+    session: &ReaderSession,
     reader: &mut dyn SnapshotReader,
     args: &RestoreArgs,
     mut requests: Vec<RestoreRequest>,
     resume: &str,
     output: CommandOutput,
 ) -> Result<(RestoreOutcome, f64, Arc<RunProgress>), CliError> {
+    let env = session.env();
     let request = &requests[0];
     // The total size is known in advance only for a whole snapshot.
     let is_whole = args.source.path.is_none() && request.options.selection == RestoreSelection::default();
@@ -182,6 +182,9 @@ async fn run_restore(
             target::refuse_collisions(env, reader, request.clone(), output).await?;
             request.options.overwrite = OverwritePolicy::Never;
         }
+    }
+    if let Some(shortage) = SpaceCheck::new(reader, &requests).await.shortage().await {
+        session.cautions.show_worded(target::shortage_warning(&shortage));
     }
     let progress = Arc::new(RunProgress::default());
     let cancel = CancellationToken::new();
@@ -227,6 +230,7 @@ fn restore_options(args: &RestoreArgs, output: CommandOutput) -> RestoreOptions 
         },
         numeric_owners: args.numeric_owners,
         keeps_local_accounts: false,
+        substitute_owners: BTreeMap::new(),
         data_dirs: target::data_dirs(&args.read.data),
         trust_directories: args.trust_directories,
         lets_all_enter_target: false,

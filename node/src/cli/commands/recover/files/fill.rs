@@ -33,9 +33,10 @@ impl RecoveryRestore<'_> {
         let mut restored = Vec::new();
         for layer in fillers {
             // Each drive of the layer has a step of its own.
-            let routes = self.destination.routes(&layer.region);
-            let Some(route) = routes.into_iter().find(|route| *route == damaged.route) else { continue };
-            let step = RecoveryStep { layer, route };
+            if !damaged.route.is_in_place() && !self.destination.routes(&layer.region).contains(&damaged.route) {
+                continue;
+            }
+            let step = RecoveryStep { layer, route: damaged.route.clone() };
             let mut request = self.request(&step, Vec::new(), restored_first);
             request.options.overwrite = self.overwrite_for_older;
             let FinishedStep { outcome, seconds, .. } = self.restore(request).await?;

@@ -3,12 +3,12 @@
 //! A layer is a snapshot with the paths that are restored from it. The urgent paths are those of `--first`.
 
 mod fill;
+mod steps;
 mod supersede;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use actors_client::snapshots::StateLayer;
-use actors_client::{Client, ResourceLimits, RestoreRequest, SnapshotReader as _};
+use actors_client::{Client, RestoreRequest, SnapshotReader as _};
 use env::{Env, run_blocking};
 use node_host::{
     human,
@@ -29,18 +29,15 @@ use protocol::{
     time::UnixMillis,
 };
 use repo::{
-    CancellationToken, OverwritePolicy, RepoErrorKind, RestoreListener, RestoreOptions, RestoreOutcome,
-    RestoreSelection, RunProgress,
+    CancellationToken, OverwritePolicy, RepoErrorKind, RestoreListener, RestoreOptions, RestoreOutcome, RunProgress,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use self::steps::RecoveryStep;
+pub use self::steps::all_requests;
 use super::{
-    cautions,
-    destination::{RecoveryDestination, RestoreRoute},
-    job::StoredRecovery,
-    plan::RecoveryPlan,
-    resume::RecoveryProgress,
+    cautions, destination::RecoveryDestination, job::StoredRecovery, plan::RecoveryPlan, resume::RecoveryProgress,
 };
 
 /// The restore of one snapshot, in JSON output.
@@ -49,12 +46,6 @@ pub struct RestoredSnapshot {
     snapshot: String,
     #[serde(flatten)]
     outcome: RestoreStatsJson,
-}
-
-/// One step of the restore: a layer, on one of its routes.
-struct RecoveryStep {
-    layer: StateLayer,
-    route: RestoreRoute,
 }
 
 /// The result of a step.
@@ -112,10 +103,8 @@ impl<'a> RecoveryRestore<'a> {
             keeps_only_edits: false,
             has_older_files: false,
         };
-        for layer in &plan.state.layers {
-            for route in destination.routes(&layer.region) {
-                files.add_step(RecoveryStep { layer: layer.clone(), route }).await;
-            }
+        for step in steps::all_steps(plan, destination) {
+            files.add_step(step).await;
         }
         files.begin_or_continue().await?;
         files.agree_on_owners().await?;
@@ -150,7 +139,7 @@ impl<'a> RecoveryRestore<'a> {
 
     /// Adds a step, unless its drive cannot be opened. That gives a warning, and leaves the recovery incomplete.
     async fn add_step(&mut self, step: RecoveryStep) {
-        if let Some(drive) = step.route.start.clone() {
+        if let Some(drive) = step.route.start.clone().filter(|_| !step.route.is_in_place()) {
             let warning = cautions::missing_drive(&step.layer.record, &drive);
             let files = self.env.files.clone();
             if run_blocking(&*self.env.blocking, move || files.directory(&drive).is_err()).await {
@@ -164,24 +153,12 @@ impl<'a> RecoveryRestore<'a> {
     /// The request that restores a step's `paths`, or its whole region if there are none. `paths` are relative to the
     /// route's start, whereas `except` has absolute paths of the snapshot.
     fn request(&self, step: &RecoveryStep, paths: Vec<PathBuf>, except: &[PathBuf]) -> RestoreRequest {
-        let selection = RestoreSelection {
-            paths,
-            except: except.iter().filter_map(|path| step.route.below_start(path)).collect(),
-            region: Some(step.layer.region.clone()),
-            ..self.options.selection.clone()
-        };
-        RestoreRequest {
-            snapshot: step.layer.record.clone(),
-            path: step.route.start.clone(),
-            target: step.route.target.clone(),
-            options: RestoreOptions { selection, ..self.options.clone() },
-            limits: ResourceLimits::default(),
-        }
+        step.request(self.destination, &self.options, paths, except)
     }
 
     async fn refuse_collisions(&mut self) -> Result<(), CliError> {
         for step in &self.steps {
-            if !target::is_occupied(self.env, &step.route.target).await {
+            if step.route.is_in_place() || !target::is_occupied(self.env, &step.route.target).await {
                 continue;
             }
             let request = self.request(step, Vec::new(), &[]);
@@ -331,9 +308,12 @@ impl<'a> RecoveryRestore<'a> {
         // A pattern needs to match in one snapshot only.
         let mut common_warnings: Option<BTreeSet<String>> = None;
         for step in self.steps.clone() {
-            let FinishedStep { outcome, seconds, warnings } =
+            let FinishedStep { mut outcome, seconds, warnings } =
                 self.restore(self.request(&step, Vec::new(), restored_first)).await?;
             restored.push(self.summarize(&step, &outcome, seconds));
+            if step.route.is_in_place() && outcome.kept > 0 {
+                is_complete &= Box::pin(self.restore_kept(&step, &mut outcome)).await?;
+            }
             is_complete &= outcome.problems.count == 0;
             common_warnings.get_or_insert_with(|| warnings.clone()).retain(|warning| warnings.contains(warning));
             if outcome.has_damage {

@@ -295,6 +295,12 @@ pub async fn run(args: SnapshotCreateArgs, output: CommandOutput) -> Result<Comm
     }
 
     clones::detect_and_warn(&session.client).await;
+    if actors_client::UnfinishedRecovery::load(session.env()).is_some() {
+        output.note(&format!(
+            "Warning: the recovery of this machine has not finished, so this backup may lack files. To continue it: {}",
+            node_session::command!("nuthatch recover").line()
+        ));
+    }
     let started = clock.monotonic();
     let mut finished = None;
     let backup = Box::pin(async {
