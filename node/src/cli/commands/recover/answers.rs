@@ -30,8 +30,8 @@ pub struct Answers {
     pub replaces_differing: Option<bool>,
     /// For the name of each missing account, the account that gets its files.
     pub substitute_owners: BTreeMap<String, String>,
-    /// Whether all files are restored, so that only the start of the agent remains.
-    pub is_restored: bool,
+    /// The time at which all files were restored, after which only the start of the agent remains.
+    pub restored_at: Option<UnixMillis>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -56,8 +56,8 @@ impl Stage {
         if UnfinishedRecovery::load(env).is_some() {
             return Self::Unfinished;
         }
-        if answers.is_restored {
-            let has_backed_up = JobRuns::load_all(env).iter().any(|(_, runs)| runs.last_backup.is_some());
+        if answers.restored_at.is_some() {
+            let has_backed_up = JobRuns::load_all(env).iter().any(|(_, runs)| runs.last_complete > answers.restored_at);
             return if is_scheduled(env) || has_backed_up { Self::InUse } else { Self::Restored };
         }
 
@@ -88,6 +88,11 @@ pub async fn ask(args: &mut RecoverArgs, data: &Path, output: CommandOutput) -> 
     }
     match stage {
         Stage::InUse => return Ok(GuidedStart::NotGuided),
+        // Its keys were removed since, so these are the answers for another recovery.
+        Stage::NotEnrolled if answers.restored_at.is_some() || answers.is_in_place.is_some() => {
+            refuse_unsuitable_machine(args)?;
+            answers = Answers::default();
+        }
         Stage::NotEnrolled => refuse_unsuitable_machine(args)?,
         Stage::Unfinished | Stage::Restored => {}
     }
@@ -95,10 +100,16 @@ pub async fn ask(args: &mut RecoverArgs, data: &Path, output: CommandOutput) -> 
     args.answers = answers;
     args.is_guided = true;
     if stage == Stage::Restored {
+        if args.answers.resolve_moment(args.at)? != args.answers.moment() {
+            return Err(CliError::invalid("this machine's recovery has finished with another moment").hint(format!(
+                "To get the files of that one, run {}.",
+                command!("nuthatch restore latest:/ DIRECTORY --at TIME")
+            )));
+        }
         output.note("An earlier run has restored this machine's files.");
         return Ok(GuidedStart::Restored);
     }
-    args.answers.is_restored = false;
+    args.answers.restored_at = None;
     let real = client_env(data).await?;
     let secret = ask_open_questions(real.env(), args, stage, output);
     real.close().await;
@@ -172,7 +183,7 @@ pub async fn prepare_for_setup(args: &mut RecoverArgs, data: &Path, secret: &Tak
     }
     let is_finished = !is_new && matches!(Stage::of(env, data, &args.answers), Stage::Restored | Stage::InUse);
     if !is_finished {
-        args.answers.is_restored = false;
+        args.answers.restored_at = None;
         if args.answers.folder.is_none() || std::mem::take(&mut args.answers.is_folder_open) {
             let numbered = (2_u32..).map(|number| format!("{DEFAULT_FOLDER}-{number}"));
             let mut folders = std::iter::once(DEFAULT_FOLDER.to_owned()).chain(numbered).map(PathBuf::from);

@@ -106,12 +106,12 @@ pub async fn restore(
     let exit = if images.is_empty() { exit } else { CommandExit::FileErrors };
 
     if exit == CommandExit::Success {
-        // Only the last question of a guided run remains.
-        let is_in_place = args.answers.is_in_place.filter(|_| is_guided);
-        args.answers = Answers::default();
-        args.answers.is_in_place = is_in_place;
-        args.answers.is_restored = is_guided;
-        args.answers.save(env);
+        if is_guided {
+            args.answers.restored_at = Some(env.clock.now());
+            args.answers.save(env);
+        } else {
+            Answers::forget(env);
+        }
     }
     job::conclude(client, exit, output).await;
     if exit == CommandExit::Success && !plan.jobs_left_out.is_empty() {
