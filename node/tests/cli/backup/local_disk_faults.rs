@@ -133,8 +133,30 @@ fn restore_to_a_full_disk_keeps_the_files_that_fit_and_reports_the_others() {
     assert_eq!(done.code, 3, "{done:?}");
     let said = done.json().to_string();
     assert!(said.contains("large") && said.contains("No space left"), "{said}");
+    assert!(said.contains("no_space") && said.contains("is too small"), "{said}");
     let small = files_below(&target).into_iter().find(|path| path.ends_with("source/small"));
     assert_eq!(fs::read_to_string(small.unwrap()).unwrap(), "small\n");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn holes_hard_links_and_existing_files_need_no_space() {
+    let fleet = Fleet::ready();
+    fleet.enroll("c", &fleet.token(&[])).well();
+    let source = fleet.path("source");
+    crate::support::trees::put_noise(&source.join("film"), "film", 700_000);
+    fs::hard_link(source.join("film"), source.join("link")).unwrap();
+    fs::File::create(source.join("sparse")).unwrap().set_len(64 << 20).unwrap();
+    fleet.client("c", &["backup", &fleet.file("source")]).well();
+
+    let _disk = SmallDisk::mount(fleet.path("target"), "1m");
+    let is_too_small = |target: &str, options: &[&str]| {
+        let done = fleet.client("c", &[&["restore", "latest", &fleet.file(target)], options].concat());
+        done.well().to_string().contains("is too small")
+    };
+    assert!(!is_too_small("target/first", &[]));
+    assert!(!is_too_small("target/first", &["--overwrite", "always"]));
+    assert!(is_too_small("target/second", &["--dry-run"]));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 pub mod attestation;
 pub mod former_identities;
+mod guided;
 pub mod last_state;
 mod lockout;
 pub mod lost_machine;
