@@ -104,6 +104,7 @@ pub const ROLE_LAYOUTS: &[RoleLayout] = &[
 /// A directory that belongs to a role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DataDir {
+    /// The layout that it has.
     pub role: &'static RoleLayout,
     /// Whether all entries belong to the role. In a directory that others can write to, only the keys do.
     pub owns_all_entries: bool,

@@ -215,10 +215,7 @@ pub fn read_by_kit(at: UnixMillis) -> HealthIssue {
 
 pub fn unfinished_recovery() -> HealthIssue {
     ProblemText::new("The recovery of this machine has not finished, so it may lack files.")
-        .step(format!(
-            "If the recovery has stopped, run {} on the machine, or repeat its command if that had --to.",
-            Cure::Recover
-        ))
+        .step(format!("If it has stopped, repeat its command there, usually {}.", Cure::Recover))
         .otherwise(format!(
             "To do without the remaining files, run {} there. Until then, the snapshots that it reads do not expire.",
             Cure::AbandonRecovery

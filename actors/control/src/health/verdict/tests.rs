@@ -44,7 +44,8 @@ fn user_and_admin_get_the_same_verdict_for_every_issue_online_and_offline() {
         for severity in [Info, Warning, Critical] {
             let health = health(kind.clone(), severity);
             let of_admin = MachineVerdict::of(&health);
-            assert_eq!(of_admin.is_protected, severity != Critical && kind != IssueKind::Empty, "{kind}");
+            let lacks_files = matches!(kind, IssueKind::Empty | IssueKind::Recovering);
+            assert_eq!(of_admin.is_protected, severity != Critical && !lacks_files, "{kind}");
 
             let status = assessed(health);
             let online = LocalVerdict::of(&status, NOW);
