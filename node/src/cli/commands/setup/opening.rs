@@ -5,8 +5,8 @@
 
 use std::{
     fs,
-    os::unix::ffi::OsStrExt as _,
-    path::{Path, PathBuf},
+    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    path::Path,
     time::Duration,
 };
 
@@ -181,7 +181,7 @@ fn with_announced_address(text: &str, state: &SetupState) -> String {
 
 /// The process that runs this configuration. Nothing records the id of a server in the background.
 fn process_of(config: &Path) -> Option<Pid> {
-    let config = config.canonicalize().ok()?;
+    let config = file_id(config)?;
     fs::read_dir("/proc").ok()?.flatten().find_map(|entry| {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
         (config_of(&entry.path())? == config).then_some(pid)
@@ -189,15 +189,24 @@ fn process_of(config: &Path) -> Option<Pid> {
 }
 
 /// The configuration of a process that is a node. An ended process has no command line.
-fn config_of(process: &Path) -> Option<PathBuf> {
+fn config_of(process: &Path) -> Option<(u64, u64)> {
     let line = text_file::read_bytes(&process.join("cmdline"), COMMAND_LINE_BYTES_MAX).ok()?;
     let words: Vec<&std::ffi::OsStr> = line.split(|byte| *byte == 0).map(std::ffi::OsStr::from_bytes).collect();
     match words[..] {
         [_, node, run, option, config, ..] if node == "node" && run == "run" && option == "--config" => {
-            process.join("cwd").join(config).canonicalize().ok()
+            // A node in a container or a chroot may have another file at the same path.
+            match Path::new(config).strip_prefix("/") {
+                Ok(below_root) => file_id(&process.join("root").join(below_root)),
+                Err(_) => file_id(&process.join("cwd").join(config)),
+            }
         }
         _ => None,
     }
+}
+
+/// The device and the inode of a file.
+fn file_id(path: &Path) -> Option<(u64, u64)> {
+    fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 async fn stop_server(server: Pid) -> Result<(), CliError> {
