@@ -314,7 +314,7 @@ pub fn describe_steps(remains: &RecoveredCluster, names: &[&str]) -> Vec<String>
             "use the policies as of {} (revision {}); {} names each machine that then backs up less",
             human::time(remains.backed_up_at),
             remains.policy_revision(),
-            command!("nuthatch status").as_written()
+            command!("nuthatch status")
         ),
         format!("make these its only orchestrators: {}", text::escape_controls(&names.join(", "))),
         "invalidate all unused tokens".into(),
