@@ -302,6 +302,9 @@ fields! {
     /// Accepts the settings that a machine has lost in a rebuild, up to this revision of the policies. The issue
     /// policy_lost gives the number.
     Machine confirmed_revision: Option<u64> = one(parse::revision, ["none"]) since "0.8.0";
+    /// Marks a client as the server's own, and records the folders that root has granted to the page there. It grants
+    /// nothing: a rebuild only proposes them. `setup` and `web files` set it.
+    Client server_grant: Vec<PathBuf> = list(parse::path, []) since "0.8.0";
     /// Changes the tags that a client got from its token. It can be set only for a single client.
     Client tags: Vec<String> = list(parse::name, []);
 }

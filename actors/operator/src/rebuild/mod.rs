@@ -6,6 +6,7 @@
 //! orchestrator in a root-signed keyset. Commits outside the backup need their client's signature.
 
 mod backup;
+mod fleet;
 mod floors;
 mod lagging;
 mod later_commits;

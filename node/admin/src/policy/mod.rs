@@ -12,6 +12,7 @@ pub mod history;
 mod import_kopia;
 mod list;
 mod plan;
+pub mod server_grant;
 mod set;
 pub mod tag;
 mod test_path;

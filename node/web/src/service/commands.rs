@@ -118,6 +118,8 @@ pub(crate) struct WebFilesArgs {
     account: Option<String>,
     #[command(flatten)]
     data: DataArgs,
+    #[command(flatten)]
+    home: HomeArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -209,7 +211,7 @@ pub(crate) async fn run(command: WebServiceCommand, output: CommandOutput) -> Re
         WebServiceCommand::Init(args) => Box::pin(init(*args, output)).await,
         WebServiceCommand::Serve(dir) => Box::pin(super::serve(&dir.path()?, output)).await,
         WebServiceCommand::Password(args) => Box::pin(change_password(args, output)).await,
-        WebServiceCommand::Files(args) => grant_files(&args, output),
+        WebServiceCommand::Files(args) => Box::pin(grant_files(&args, output)).await,
         WebServiceCommand::Sessions(args) => list_or_revoke_sessions(args, output).await,
     }
 }
@@ -295,14 +297,17 @@ async fn change_password(args: WebPasswordArgs, output: CommandOutput) -> Result
     Ok(())
 }
 
-fn grant_files(args: &WebFilesArgs, output: CommandOutput) -> Result<(), CliError> {
+async fn grant_files(args: &WebFilesArgs, output: CommandOutput) -> Result<(), CliError> {
     let data_dir = args.data.path()?;
     let disk = household::open_data_dir(&data_dir)?;
     let acted = args.none || !args.folders.is_empty();
     if acted {
         let present = Some(FolderGrant::load(&disk).account).filter(|account| !account.is_empty());
         let account = args.account.clone().or(present).unwrap_or_else(|| PAGE_ACCOUNT.into());
-        household::grant_folders(&data_dir, &account, &args.folders)?;
+        let granted = household::grant_folders(&data_dir, &account, &args.folders)?;
+        if let Err(error) = Box::pin(household::record_grant(&args.home, &disk, &granted)).await {
+            output.note(&format!("Note: The grant is in force, but a rebuild will not propose it: {}", error.message));
+        }
     }
 
     let FolderGrant { account, folders } = FolderGrant::load(&disk);

@@ -2,11 +2,23 @@
 //!
 //! Invariant: the grant is stored with the agent, so nothing in the service's directory can widen it.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use actors_client::folder_grant::{FolderGrant, check_folder};
+use actors_client::{
+    ClientProfile,
+    folder_grant::{FolderGrant, check_folder},
+};
+use node_admin::policy::server_grant;
 use node_host::DataDir;
-use node_session::error::CliError;
+use node_session::{error::CliError, options::args::HomeArgs, session::OperatorSession};
+
+/// The file by which the operator's directory shows that `setup` has made this machine a server.
+const SETUP_FILE: &str = "setup.json";
+/// A grant is in force without the cluster, so withdrawing one does not wait long for it.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An empty file in the service's directory. It is no setting, because release 0.6.0 rejects unknown keys.
 pub(super) const MARKER_FILE: &str = "household";
@@ -41,6 +53,22 @@ pub fn grant_folders(data_dir: &Path, account: &str, folders: &[PathBuf]) -> Res
     let folders = real.iter().map(|folder| folder.display().to_string()).collect();
     FolderGrant { account: account.to_owned(), folders }.save(&open_data_dir(data_dir)?)?;
     Ok(real)
+}
+
+/// Has the cluster remember the grant for a rebuild, if this machine is its server.
+pub(super) async fn record_grant(home: &HomeArgs, client_disk: &DataDir, folders: &[PathBuf]) -> Result<(), CliError> {
+    if !home.path()?.join(SETUP_FILE).exists() {
+        return Ok(());
+    }
+    let (profile, ..) = ClientProfile::load_enrolled(client_disk)?;
+    OperatorSession::with(home, async |session| {
+        if profile.trust().root != session.operator.trust().root {
+            return Ok(());
+        }
+        session.operator.limit_retry_budget(RECORD_TIMEOUT);
+        server_grant::record(session, profile.client(), folders).await
+    })
+    .await
 }
 
 pub(super) fn open_data_dir(path: &Path) -> Result<DataDir, CliError> {

@@ -36,7 +36,7 @@ const SECRECY_WARNING: &str = "Whoever has this sheet controls your backups, and
     the backup disks. It is shown only once.";
 const ABOUT_MACHINE: &str = "Open that machine on the server's page, and choose \"Replace this machine\". Run\n\
     this on the new machine, paste the page's line, and type the fifteen words.\n\
-    Never type them on the server or into a web page.";
+    Never type them into a web page. On a server, only `setup` may ask for them.";
 const ABOUT_COPY: &str = "Otherwise use a copy. COPY is its disk's mount point, or its address. NEW_DISK\n\
     is the mount point of an empty disk.";
 const ABOUT_FILES: &str = "Without any server, the words and a copy return the files of the machine NAME:";

@@ -154,13 +154,22 @@ fn split_words(text: &str) -> impl Iterator<Item = &str> {
 
 /// Asks for words at the terminal until they form a valid kit. A mistyped word can be corrected by its number.
 pub(super) fn prompt_for_words(what: &str) -> Result<KitWords, CliError> {
+    loop {
+        if let Some(words) = prompt_for_words_or_skip(what)? {
+            return Ok(words);
+        }
+    }
+}
+
+/// Like `prompt_for_words`, but returns `None` if the first line is empty.
+pub fn prompt_for_words_or_skip(what: &str) -> Result<Option<KitWords>, CliError> {
     print_stderr(&format!(
         "Type the {WORDS} words of the {what}, one or more per line. Four letters of each are enough."
     ));
     let mut typed = TypedKitWords::default();
     loop {
         let last_error = match typed.to_kit_words() {
-            Ok(kit) => return Ok(kit),
+            Ok(kit) => return Ok(Some(kit)),
             Err(error @ KitWordsError::Missing(_)) => {
                 print_stderr(&format!("Word {}:", typed.next_position()));
                 error
@@ -177,6 +186,9 @@ pub(super) fn prompt_for_words(what: &str) -> Result<KitWords, CliError> {
         let read = io::stdin().lock().read_line(&mut line);
         if read.map_err(|error| CliError::invalid(format!("cannot read from the terminal: {error}")))? == 0 {
             return Err(CliError::invalid(last_error.to_string()));
+        }
+        if line.trim().is_empty() && typed.words().is_empty() {
+            return Ok(None);
         }
         if let Err(error) = typed.add_words(&line) {
             print_stderr(&error.to_string());

@@ -109,6 +109,11 @@ pub async fn bring_back(
     written.map(|()| exit)
 }
 
+/// Whether [`bring_back`] has put folders in place. Otherwise all files are in its new folder.
+pub fn has_put_in_place(env: &Env) -> bool {
+    Answers::load(env).is_in_place == Some(true)
+}
+
 /// Takes over the client, and restores its files if there is a destination. Returns `None` if it has only previewed.
 async fn recover(
     args: &mut RecoverArgs,

@@ -264,7 +264,7 @@ pub async fn set_policy(
 
 /// Turns on scheduled pruning. The orchestrator refuses it on a storage that does not delay deletion, unless
 /// `irreversible` is set. That is only a note, because backups work all the same.
-async fn enable_pruning(
+pub async fn enable_pruning(
     session: &OperatorSession,
     storage: &Storage,
     irreversible: bool,

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use node_host::{DataDir, passphrase::Passphrase};
+use node_host::{DataDir, passphrase::Passphrase, text::escape_controls};
 use node_session::{
     error::CliError,
     home::{
@@ -130,18 +130,33 @@ async fn ask_page_folders(state: &SetupState) -> Result<Vec<PathBuf>, CliError> 
         proposed.push(DEFAULT_PAGE_FOLDER.into());
     }
     proposed.retain(|folder| check_granted_folder(Path::new(folder)).is_ok());
-    let proposed = if proposed.is_empty() { "none".into() } else { proposed.join(", ") };
+    ask_grant(&proposed, check_granted_folder).await
+}
+
+/// Has root confirm or change the folders that the page may show. `check` returns the path to grant for a typed one.
+pub async fn ask_grant(
+    proposed: &[String],
+    check: fn(&Path) -> Result<PathBuf, CliError>,
+) -> Result<Vec<PathBuf>, CliError> {
+    let folders_of_proposal = proposed.iter().map(String::as_str);
+    let proposed = if proposed.is_empty() { "none".into() } else { escape_controls(&proposed.join(", ")).into_owned() };
 
     until_valid(true, async || {
         let question = "Which folders of this machine may the page restore? Whoever has its password can read them. \
             Separate them with commas, or type none.";
         let answer = input::ask(question, Some(&proposed)).map_err(PromptError::Fatal)?;
         let answer = if ["y", "yes"].contains(&answer.to_lowercase().as_str()) { &proposed } else { &answer };
+        // A proposed folder may have a comma in its name.
+        let named = if *answer == proposed {
+            folders_of_proposal.clone().collect()
+        } else if is_refusal(answer) {
+            Vec::new()
+        } else {
+            this_machine::split_folders(answer)
+        };
         let mut folders = Vec::new();
-        if !is_refusal(answer) {
-            for typed in this_machine::split_folders(answer) {
-                folders.push(check_granted_folder(&absolute_path(&expand_home(typed.into()))?)?);
-            }
+        for typed in named {
+            folders.push(check(&absolute_path(&expand_home(typed.into()))?)?);
         }
         Ok(folders)
     })

@@ -22,6 +22,7 @@ mod web;
 
 use std::path::{Path, PathBuf};
 
+use actors_client::RingOpener;
 use node_session::{
     advice, command,
     error::{CliError, CommandExit},
@@ -49,7 +50,7 @@ use self::{
     cluster::SetupOutcome,
     report::{SetupReport, SetupSummary},
     server::{ServerLifetime, SetupServer},
-    state::{SetupStage, SetupState},
+    state::{ReturnStage, SetupStage, SetupState},
 };
 
 /// Set up this machine as a backup server, or rebuild a lost one.
@@ -66,7 +67,8 @@ use self::{
 /// interruption, and it refuses a cluster that it did not begin.
 ///
 /// If the storage holds a cluster, a terminal offers to rebuild its server, which needs the recovery sheet and its
-/// passphrase. Scripts give --root-key. The command shows a preview, and refuses while the old server answers.
+/// passphrase. Scripts give --root-key. The command shows a preview, and refuses while the old server answers. With
+/// the words of the recovery key, it also brings back the server's own folders.
 ///
 /// If this server was put back to an image or to an old copy of its files, run the command with --rebuild.
 ///
@@ -84,6 +86,7 @@ Examples:
   nuthatch setup --join
   nuthatch setup --root-key sheet.html --dir /mnt/backup
   nuthatch setup --root-key - --from /mnt/usb --dir /mnt/new
+  nuthatch setup --kit-file -
   nuthatch setup --rebuild
 
 With --json the server does not stay in the foreground. With --join, the keys
@@ -194,6 +197,8 @@ struct ReadyCluster {
     /// The recovery key, if no terminal has shown its words.
     unshown_key: Option<RecoveryKey>,
     is_rebuilt: bool,
+    /// The keys with which this machine takes over the lost server's client.
+    own_keys: Option<RingOpener>,
 }
 
 /// Runs `setup`.
@@ -227,7 +232,7 @@ pub async fn run(args: SetupArgs, output: CommandOutput) -> Result<CommandExit, 
         Box::pin(cluster::configure(&args, &home, state, answers, output)).await
     };
     let (running, outcome) = Box::pin(start_server_and(&args, &home, &mut state, steps, output)).await?;
-    let ready = ReadyCluster { outcome, page, unshown_key: unshown, is_rebuilt: false };
+    let ready = ReadyCluster { outcome, page, unshown_key: unshown, is_rebuilt: false, own_keys: None };
     Box::pin(conclude(&args, &home, &mut state, running, ready, output)).await
 }
 
@@ -271,7 +276,7 @@ async fn conclude(
     home: &Path,
     state: &mut SetupState,
     StartedServer { mut server, mut signals }: StartedServer,
-    ReadyCluster { outcome, page, unshown_key: unshown, is_rebuilt }: ReadyCluster,
+    ReadyCluster { outcome, page, unshown_key: unshown, is_rebuilt, own_keys }: ReadyCluster,
     output: CommandOutput,
 ) -> Result<CommandExit, CliError> {
     // The token is shown only once, so neither a failure here nor a long backup may come before the result.
@@ -280,10 +285,21 @@ async fn conclude(
     let page = page.inspect_err(|error| output.note(&format!("Warning: the fleet page is not ready: {error}")));
     let mut exit = if page.is_ok() { CommandExit::Success } else { CommandExit::Failed };
     let page = page.ok().flatten();
+    // This may take hours, in which the page already brings other machines back.
+    let own_folders = Box::pin(rebuild::own_folders::bring_back(args, state, home, own_keys, output));
+    let returned = signals.run_until_signal(own_folders).await;
+    match returned.unwrap_or_else(|| Err(CliError::cancelled("the setup was interrupted"))) {
+        Ok(CommandExit::Success) => {}
+        Ok(unfinished) => exit = unfinished,
+        Err(error) => {
+            output.error(&error);
+            exit = error.exit();
+        }
+    }
     let summary =
         SetupSummary { state, home, outcome: &outcome, page: page.as_ref(), unshown_key: unshown.as_ref(), is_rebuilt };
 
-    if state.is_household {
+    if state.is_household || state.former_client.is_some() {
         let mut agent = None;
         let server_keeps_running = state.is_service || server.lifetime == ServerLifetime::Background;
         if state.own_sources.is_some() && server_keeps_running {
@@ -294,6 +310,9 @@ async fn conclude(
                     exit = CommandExit::Failed;
                 }
             }
+        } else if state.return_stage() == Some(ReturnStage::Done) {
+            let start = advice::start_agent_command(&this_machine::data_dir()?);
+            output.note(&format!("Note: To back up the server's own folders again, start its agent: {start}"));
         }
         summary.print(Some(server.describe(state, home, agent.as_ref())), output);
     } else if state.own_sources.is_some() && args.is_guided(output) {

@@ -10,7 +10,7 @@ use protocol::time::UnixMillis;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{cluster::SetupOutcome, recovery_key, state::SetupState, tcp, this_machine, web};
+use super::{cluster::SetupOutcome, rebuild::own_folders, recovery_key, state::SetupState, tcp, this_machine, web};
 
 #[derive(Serialize, JsonSchema)]
 pub struct SetupReport<'a> {
@@ -134,11 +134,7 @@ impl SetupSummary<'_> {
                 recover = command!("nuthatch recover").as_written(),
                 token_create = command!("nuthatch token create --recover NAME").as_written()
             )});
-            parts.push(
-                "A rebuild neither restores nor backs up the server's own folders. If the lost server had any,\n\
-                 follow \"After a fire\" in the manual, from step 4."
-                    .into(),
-            );
+            parts.extend(own_folders::result_text(state));
             return parts;
         }
         if state.is_on_loopback() {

@@ -53,7 +53,7 @@ impl Default for SetupChoices {
 }
 
 /// The choices of a setup that rebuilds a lost cluster.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct RebuildChoices {
     /// The directory or URL that it reads.
     pub source: String,
@@ -64,6 +64,40 @@ pub struct RebuildChoices {
     /// Whether the server is not lost but was rolled back, and keeps its configuration, its page and its disks.
     #[serde(default)]
     pub is_in_place: bool,
+    /// Whether the rebuild turns weekly pruning on.
+    #[serde(default)]
+    pub may_prune: bool,
+}
+
+/// The client that the lost server was, and whose folders come back to this machine.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct FormerClient {
+    /// Its id.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// The public half of the recovery key that it has accepted.
+    pub recovery_key: Option<String>,
+    /// The folders that are proposed for the page.
+    pub proposed_grant: Vec<PathBuf>,
+    /// The folders that root has confirmed for the page.
+    pub confirmed_grant: Option<Vec<PathBuf>>,
+    /// Whether root was told to move files that `recover` has not put in place.
+    pub is_moved_by_hand: bool,
+    /// How far its return has come.
+    pub stage: ReturnStage,
+}
+
+/// The progress of bringing the server's own folders back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReturnStage {
+    /// It has begun, and every later `setup` continues it.
+    Begun,
+    /// No words were given.
+    Skipped,
+    /// The folders are back.
+    Done,
 }
 
 /// The state of a setup.
@@ -119,6 +153,9 @@ pub struct SetupState {
     /// The rebuild, if this server replaces a lost one.
     #[serde(default)]
     pub rebuild: Option<RebuildChoices>,
+    /// The lost server's own client, if it is known.
+    #[serde(default)]
+    pub former_client: Option<FormerClient>,
 }
 
 impl SetupState {
@@ -146,6 +183,11 @@ impl SetupState {
     /// Whether the last rebuild was that of a server which was rolled back.
     pub fn is_rebuilt_in_place(&self) -> bool {
         self.rebuild.as_ref().is_some_and(|rebuild| rebuild.is_in_place)
+    }
+
+    /// How far the server's own folders have come back, if they were lost.
+    pub fn return_stage(&self) -> Option<ReturnStage> {
+        self.former_client.as_ref().map(|former| former.stage)
     }
 
     /// The configuration of the node that runs the orchestrator.

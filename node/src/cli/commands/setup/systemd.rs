@@ -16,6 +16,7 @@ use super::{
 
 pub const ORCHESTRATOR_CONFIG: &str = "/etc/nuthatch/orchestrator.toml";
 const ORCHESTRATOR_UNIT: &str = "nuthatch-orchestrator";
+const PAGE_UNIT: &str = "nuthatch-web";
 const STORAGE_DATA: &str = "/var/lib/nuthatch-storage";
 /// The data directories of both units, for a message.
 pub const DATA_DIRECTORIES: &str = "/var/lib/nuthatch-orchestrator, /var/lib/nuthatch-storage";
@@ -77,6 +78,22 @@ pub async fn stop(state: &SetupState) -> Result<(), CliError> {
     let storage = state.directory.as_ref().map(|_| STORAGE_UNIT);
     let args: Vec<&str> = ["stop", ORCHESTRATOR_UNIT].into_iter().chain(storage).collect();
     run("systemctl", &args).await
+}
+
+/// Stops the fleet page, if it runs.
+pub async fn stop_page() -> Result<(), CliError> {
+    if run("systemctl", &["is-active", "--quiet", PAGE_UNIT]).await.is_err() {
+        return Ok(());
+    }
+    run("systemctl", &["stop", PAGE_UNIT]).await
+}
+
+/// Starts the fleet page, unless its admin has disabled it.
+pub async fn start_page() -> Result<(), CliError> {
+    if run("systemctl", &["is-enabled", "--quiet", PAGE_UNIT]).await.is_err() {
+        return Ok(());
+    }
+    run("systemctl", &["start", PAGE_UNIT]).await
 }
 
 /// The settings that let the sandboxed unit use a directory of its own choosing. The sandbox keeps the mount that it has

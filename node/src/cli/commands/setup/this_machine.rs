@@ -8,6 +8,7 @@ use std::{
 
 use actors_client::{BackupRequest, ClientProfile, identity::enroll::join_cluster, is_scheduled};
 use control::{escrow::EscrowConsent, policy, run_outcome::RunOutcome};
+use node_admin::policy::server_grant;
 use node_host::{host_name, human, os, text};
 use node_session::{
     child::ChildNode,
@@ -108,11 +109,9 @@ pub async fn enroll(session: &OperatorSession, state: &SetupState, output: Comma
     let mut machine = ClientSession::of(real)?;
     let client = Box::pin(finish_enrollment(&mut machine, &data, output)).await;
     let client = machine.close(client).await?;
-    if sources.is_empty() {
-        return Ok(());
-    }
+    let mut policy = answers::sources_policy(sources)?;
+    server_grant::set(&mut policy, &state.page_folders);
     // The preview would report the loss of the default sources, which this machine has never backed up.
-    let policy = answers::sources_policy(sources)?;
     Box::pin(cluster::set_policy(session, Selector::Client(client), &policy)).await.map(drop)
 }
 

@@ -1,6 +1,7 @@
 //! The machine that the address of a page names.
 
 use actors_client::LocalLink;
+use node_admin::policy::server_grant;
 use node_session::lookup::clients;
 use protocol::{
     ids::ClientId,
@@ -54,6 +55,24 @@ impl ChosenMachine {
         agent_snapshots.is_ok_and(|agent_snapshots| {
             agent_snapshots.list.records.last().is_some_and(|newest| newest.client == self.id)
         })
+    }
+
+    /// Whether it was a household's server, and no agent acts as it now. That is its state after a rebuild which has not
+    /// brought its folders back.
+    pub(crate) async fn is_absent_server(&self, fleet: &FleetState) -> bool {
+        if !fleet.is_household || self.client.connected || self.client.is_permanently_revoked() {
+            return false;
+        }
+        let operator = &fleet.session.operator;
+        let Ok((_, policies)) = with_page_timeout(operator.policies()).await else { return false };
+        let is_server = match server_grant::find(&policies) {
+            Some((server, _)) => server == self.id,
+            // Release 0.7.0 has named both the orchestrator and the client after the host.
+            None => with_page_timeout(operator.keyset()).await.is_ok_and(|(_, keyset)| {
+                keyset.orchestrators.iter().any(|orchestrator| orchestrator.name == self.client.enrollment.name)
+            }),
+        };
+        is_server && !self.is_households_server(fleet).await
     }
 
     /// Whether the machine has accepted its domain's recovery key, so that the fifteen words can replace it.

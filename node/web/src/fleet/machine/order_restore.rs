@@ -41,6 +41,7 @@ struct OrderRestorePage {
     /// The age of the snapshot, if the form names one.
     taken: Option<RelativeTime>,
     has_snapshots: bool,
+    is_absent_server: bool,
     may_order: bool,
     /// The command that restores the whole snapshot on the machine itself.
     command: CommandLine,
@@ -92,6 +93,7 @@ impl OrderRestorePage {
         Ok(Self {
             taken: snapshot.map(|snapshot| RelativeTime::new(snapshot.taken_at(), fleet.now())),
             has_snapshots: !snapshots.is_empty(),
+            is_absent_server: machine.is_absent_server(fleet).await,
             may_order: may_order_restore(&page) && !machine.client.revoked,
             command: CommandLine::new("restore").arg(address).arg("restored"),
             error: None,

@@ -34,6 +34,7 @@ struct RecoveryPage {
     offers_kit: bool,
     /// Whether it is the server of a household, which only the sheet brings back.
     is_server: bool,
+    is_absent_server: bool,
     command: CommandLine,
 }
 
@@ -63,13 +64,15 @@ pub(crate) async fn show(
     let all_clients = with_page_timeout(fleet.session.operator.clients_with_connections()).await?;
     let machine = ChosenMachine::among(&all_clients, &name_or_id)?;
     let is_server = machine.is_households_server(&fleet).await;
-    if may_be_replaced_by_household(&machine) && !is_server {
+    let is_absent_server = machine.is_absent_server(&fleet).await;
+    if may_be_replaced_by_household(&machine) && !is_server && !is_absent_server {
         page.require_household_unlock()?;
     }
     let custody = machine.client.custody().unwrap_or_default();
     render(&RecoveryPage {
         offers_kit: !machine.client.is_permanently_revoked() && (custody.kit_kept || !machine.has_recovery_key()),
         is_server,
+        is_absent_server,
         facts: recovery::facts_to_check(&machine.client, &all_clients),
         has_other_key: custody.escrow.is_some(),
         command: token_command(&page, &machine, machine.client.is_permanently_revoked()),

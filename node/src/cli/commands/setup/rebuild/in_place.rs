@@ -27,7 +27,7 @@ pub fn begin_again(home: &Path) -> Result<Option<SetupState>, CliError> {
         Some(state) if state.stage == SetupStage::Done && (state.directory.is_some() || state.bucket.is_some()) => {
             let directory = state.directory.as_ref().map(|directory| directory.display().to_string());
             let source = directory.or_else(|| state.bucket.clone()).unwrap_or_default();
-            let rebuild = RebuildChoices { source, has_new_primary: false, page_may_order: None, is_in_place: true };
+            let rebuild = RebuildChoices { source, is_in_place: true, ..RebuildChoices::default() };
             Ok(Some(SetupState { stage: SetupStage::Begun, rebuild: Some(rebuild), ..state }))
         }
         Some(state) if state.rebuild.is_some() => Ok(None),

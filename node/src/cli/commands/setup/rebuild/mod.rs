@@ -4,7 +4,9 @@
 //! continue. A copy is only read until the new primary has its objects, and is never made the primary.
 
 mod fill;
+mod former_client;
 mod in_place;
+pub mod own_folders;
 mod plan;
 pub mod source;
 
@@ -36,7 +38,7 @@ use super::{
     ReadyCluster, SetupArgs, answers, cluster, conclude,
     household::open_home,
     start_server_and,
-    state::{SetupStage, SetupState},
+    state::{ReturnStage, SetupStage, SetupState},
     storage, web,
 };
 
@@ -54,6 +56,13 @@ pub struct RebuildArgs {
     /// Rebuild this server from its own storage, after it was rolled back to an earlier state.
     #[arg(long = "rebuild", conflicts_with_all = FOR_FIRST_SERVER, conflicts_with_all = ["from", "dir", "storage"])]
     in_place: bool,
+    /// Also bring back the server's own folders, with the recovery key or the server's kit in this file, or - to type
+    /// it. A terminal asks without this option. Give it alone if the rebuild has skipped that step.
+    #[arg(long, value_name = "FILE", conflicts_with_all = FOR_FIRST_SERVER, conflicts_with = "in_place")]
+    kit_file: Option<PathBuf>,
+    /// The machine that the lost server was, if the cluster does not remember it.
+    #[arg(long, value_name = "NAME", requires = "kit_file")]
+    client: Option<String>,
     /// Leave out another storage or location that is lost, as for `cluster rebuild`. Can be repeated.
     #[arg(long, value_name = "NAME", conflicts_with = "join")]
     without: Vec<String>,
@@ -68,13 +77,24 @@ const FOR_FIRST_SERVER: [&str; 5] = ["name", "sources", "machines", "irreversibl
 /// Whether the flags ask for a rebuild, or an earlier run has left one unfinished.
 pub fn is_wanted(args: &SetupArgs, earlier: Option<&SetupState>) -> Result<bool, CliError> {
     let is_unfinished = earlier.is_some_and(|state| state.rebuild.is_some() && state.stage < SetupStage::Done);
-    let RebuildArgs { root_key, from, in_place, without, yes } = &args.rebuild;
+    let RebuildArgs { root_key, from, in_place, without, yes, .. } = &args.rebuild;
+    if earlier.is_some_and(|state| lacks_only_own_folders(args, state)) {
+        return Ok(true);
+    }
     // An earlier run has saved the root key.
     let has_key = root_key.is_some() || *in_place || earlier.is_some_and(|state| state.rebuild.is_some());
     if !has_key && (*yes || !without.is_empty()) {
         return Err(CliError::usage("--yes and --without apply only to a rebuild, which needs --root-key"));
     }
-    Ok(is_unfinished || *in_place || root_key.is_some() || from.is_some())
+    Ok(is_unfinished || *in_place || root_key.is_some() || from.is_some() || args.rebuild.kit_file.is_some())
+}
+
+/// Whether the server works, and this run is only to bring its own folders back.
+fn lacks_only_own_folders(args: &SetupArgs, state: &SetupState) -> bool {
+    let RebuildArgs { root_key, from, in_place, kit_file, .. } = &args.rebuild;
+    let asks_for_rebuild = root_key.is_some() || from.is_some() || *in_place;
+    let is_wanted = kit_file.is_some() || state.return_stage() == Some(ReturnStage::Begun);
+    state.stage == SetupStage::Done && is_wanted && !asks_for_rebuild
 }
 
 /// Rebuilds the cluster. `found_source` is the location that the questions for a new cluster have come across.
@@ -87,7 +107,7 @@ pub async fn run(
     // There is no plan if an earlier run has rebuilt the cluster, and only the last steps remain.
     let rolled_back = if args.rebuild.in_place { in_place::begin_again(home)? } else { None };
     let has_old_ledger = rolled_back.is_some();
-    let earlier = if has_old_ledger { rolled_back } else { earlier_rebuild(home)? };
+    let earlier = if has_old_ledger { rolled_back } else { earlier_rebuild(args, home)? };
     let (mut state, plan) = match earlier {
         Some(state) if state.stage > SetupStage::Begun => {
             check_same_cluster(args, home, output).await?;
@@ -115,6 +135,9 @@ pub async fn run(
     };
     state.is_household |= args.web.is_household();
     let page = web::ask(args, &state, home, plan.as_ref().map(|plan| &plan.passphrase), output).await?;
+    let remains = plan.as_ref().map(|plan| &plan.remains);
+    let own_keys = Box::pin(own_folders::ask(args, &mut state, home, remains, output)).await?;
+    let is_rebuilt = state.stage < SetupStage::Done || state.rebuild.is_some() && !state.is_rebuilt_in_place();
     if let Some(plan) = &plan {
         if has_old_ledger {
             in_place::retire_orchestrator(&mut state, home, &plan.remains, output).await?;
@@ -137,6 +160,9 @@ pub async fn run(
             if state.stage < SetupStage::Done && !Box::pin(reattach_disks(session, home, state, output)).await? {
                 exit = CommandExit::Failed;
             }
+            if state.stage < SetupStage::Done {
+                Box::pin(resume_pruning(session, state, output)).await?;
+            }
             state.stage = SetupStage::Done;
             state.save(home)?;
             Ok((cluster::describe_cluster(session, state).await?, exit))
@@ -144,14 +170,15 @@ pub async fn run(
         .await
     };
     let (running, (outcome, exit)) = Box::pin(start_server_and(args, home, &mut state, steps, output)).await?;
-    let ready = ReadyCluster { outcome, page, unshown_key: None, is_rebuilt: true };
+    let ready = ReadyCluster { outcome, page, unshown_key: None, is_rebuilt, own_keys };
     let concluded = Box::pin(conclude(args, home, &mut state, running, ready, output)).await?;
     Ok(if concluded == CommandExit::Success { exit } else { concluded })
 }
 
 /// The state of an earlier rebuild. A server that `setup` has made for a new cluster is refused.
-fn earlier_rebuild(home: &Path) -> Result<Option<SetupState>, CliError> {
+fn earlier_rebuild(args: &SetupArgs, home: &Path) -> Result<Option<SetupState>, CliError> {
     match SetupState::load(home)? {
+        Some(state) if lacks_only_own_folders(args, &state) => Ok(Some(state)),
         Some(state) if state.is_rebuilt_in_place() && state.stage == SetupStage::Done => {
             Err(already_server_error(home, &state))
         }
@@ -328,6 +355,9 @@ async fn carry_out(
         [AdoptionCandidate { name: host_name(), address: address.clone(), code: cluster::adoption_code(state).await? }];
     Box::pin(rebuild::carry_out(env, home, &remains, &candidates, (&key.root, Some(&key)), &key.trust)).await?;
     state.stage = SetupStage::StorageAdded;
+    if let Some(rebuild) = &mut state.rebuild {
+        rebuild.may_prune &= exit == CommandExit::Success;
+    }
     state.save(home)?;
 
     if state.is_rebuilt_in_place() {
@@ -345,6 +375,15 @@ async fn carry_out(
         output.note(&format!("Note: On each remaining machine, run {}.", command!("nuthatch reconnect {}", address)));
     }
     Ok(exit)
+}
+
+/// Turns weekly pruning on, if the plan has found that safe.
+async fn resume_pruning(session: &OperatorSession, state: &SetupState, output: CommandOutput) -> Result<(), CliError> {
+    if !state.rebuild.as_ref().is_some_and(|rebuild| rebuild.may_prune) {
+        return Ok(());
+    }
+    let storage = cluster::own_storage(state, storages(session).await?)?;
+    cluster::enable_pruning(session, &storage, false, output).await
 }
 
 /// Has the leader read the whole primary, so that the cluster learns of the damage that the rebuild has met. That may

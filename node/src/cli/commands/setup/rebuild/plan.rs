@@ -91,10 +91,13 @@ impl ServerRebuildPlan {
             // The cluster has left this server since the image was taken.
             plan.check_lost(env).await?;
         }
-        let state = match earlier {
+        let mut state = match earlier {
             Some(earlier) => plan.resume(args, answers::require_same_address(args, earlier)?)?,
             None => Box::pin(plan.initial_state(args, home, repository, output)).await?,
         };
+        if let Some(rebuild) = &mut state.rebuild {
+            rebuild.may_prune = !rebuild.is_in_place && plan.remains.is_safe_to_prune();
+        }
         if state.rebuild.as_ref().is_some_and(|rebuild| rebuild.has_new_primary) {
             plan.objects_to_copy = Some(plan.source.store.list("").await?);
         }
@@ -148,7 +151,7 @@ impl ServerRebuildPlan {
         let has_new_primary = Box::pin(self.choose_primary(args, &mut state, output)).await?;
         let page_may_order = web::former_page_may_order(self.remains.people());
         let source = self.source.address.clone();
-        state.rebuild = Some(RebuildChoices { source, has_new_primary, page_may_order, is_in_place: false });
+        state.rebuild = Some(RebuildChoices { source, has_new_primary, page_may_order, ..RebuildChoices::default() });
         Ok(state)
     }
 
@@ -306,6 +309,9 @@ impl ServerRebuildPlan {
         } else {
             format!("serve at the new address {address}, which each remaining machine must be told")
         });
+        if state.rebuild.as_ref().is_some_and(|rebuild| rebuild.may_prune) {
+            would.push("turn weekly pruning on, if the storage can undo a deletion".into());
+        }
         would
     }
 }
@@ -457,8 +463,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let source = directory.path().join("usb").display().to_string();
         let hint = |address: &str, has_new_primary| {
-            let rebuild =
-                RebuildChoices { source: source.clone(), has_new_primary, page_may_order: None, is_in_place: false };
+            let rebuild = RebuildChoices { source: source.clone(), has_new_primary, ..RebuildChoices::default() };
             let earlier = SetupState {
                 data_dir: directory.path().join("server"),
                 rebuild: Some(rebuild),

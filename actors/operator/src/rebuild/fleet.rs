@@ -1,0 +1,86 @@
+//! The machines and policies of a lost cluster, and whether its pruning may resume.
+
+use control::policy::Policies;
+use protocol::{
+    failure::Failure,
+    replicated::{Custody, Disposition, Enrollment, Forgotten, ledger::Item},
+    time::UnixMillis,
+};
+
+use super::RecoveredCluster;
+use crate::policies::policies_in_index;
+
+/// Three weekly runs. If none of them has purged a snapshot that was due, pruning was off or stuck.
+const IDLE_PRUNING_SECS: u64 = 21 * 86_400;
+
+impl RecoveredCluster {
+    /// The clients that are not revoked for good, each with its current name and its custody.
+    pub fn clients(&self) -> Vec<(Enrollment, Option<Custody>)> {
+        let mut clients: Vec<(Enrollment, Option<Custody>)> = Vec::new();
+        for item in &self.items {
+            match item {
+                Item::Client { enrollment, .. } if !self.records.is_client_revoked(&enrollment.client) => {
+                    let name = self.records.client_name(enrollment).to_owned();
+                    clients.push((Enrollment { name, ..enrollment.clone() }, None));
+                }
+                Item::Custody(client, custody) => {
+                    if let Some(entry) = clients.iter_mut().rfind(|(enrollment, _)| enrollment.client == *client) {
+                        entry.1 = Some(*custody);
+                    }
+                }
+                _ => {}
+            }
+        }
+        clients
+    }
+
+    /// The policies in the ledger backup.
+    pub fn policies(&self) -> Result<Policies, Failure> {
+        policies_in_index(&self.records.policy_index()?.cloned().unwrap_or_default(), &self.records)
+    }
+
+    /// Whether weekly pruning may resume without a person's check: the rebuilt ledger knows every snapshot that any
+    /// location is known to have, and nothing shows that an admin had turned pruning off.
+    pub fn is_safe_to_prune(&self) -> bool {
+        let knows_all_commits = self.damaged_commits.is_empty()
+            && self.unknown_clients.is_empty()
+            && self.rekeyed_clients.is_empty()
+            && !self.was_rolled_back;
+        let has_newer_copy = self.other_locations.iter().any(|other| !other.was_primary && other.newer_snapshots > 0);
+        let forgotten = self.items.iter().filter_map(|item| match item {
+            Item::Disposition { disposition: Disposition::Forgotten(forgotten), .. } => Some(*forgotten),
+            _ => None,
+        });
+        knows_all_commits && !has_newer_copy && !was_pruning_idle(forgotten, self.backed_up_at)
+    }
+}
+
+/// A ledger backup does not have the schedule of pruning, but its forgotten snapshots show whether runs took place.
+fn was_pruning_idle(forgotten: impl Iterator<Item = Forgotten>, backed_up_at: UnixMillis) -> bool {
+    let is_long_ago = |time: UnixMillis| time.plus_secs(IDLE_PRUNING_SECS) < backed_up_at;
+    let (purged, waiting): (Vec<Forgotten>, Vec<Forgotten>) = forgotten.partition(|entry| entry.purged.is_some());
+    waiting.iter().any(|entry| is_long_ago(entry.grace_ends())) && purged.iter().all(|entry| is_long_ago(entry.at))
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{ids::LeaseId, replicated::ForgottenBy};
+
+    use super::*;
+
+    #[test]
+    fn pruning_was_idle_only_if_a_snapshot_was_long_due_and_none_was_purged_since() {
+        let day = |number: u64| UnixMillis(number * 86_400_000);
+        let waiting = |on| Forgotten { at: day(on), by: ForgottenBy::AdminNow, purged: None };
+        let purged = |on| Forgotten { purged: Some(LeaseId { incarnation: 1, index: 1 }), ..waiting(on) };
+        for (forgotten, is_idle) in [
+            (vec![], false),
+            (vec![waiting(90), purged(10)], false),
+            (vec![waiting(90), waiting(70)], true),
+            (vec![waiting(70), purged(10)], true),
+            (vec![waiting(70), purged(10), purged(95)], false),
+        ] {
+            assert_eq!(was_pruning_idle(forgotten.iter().copied(), day(100)), is_idle, "{forgotten:?}");
+        }
+    }
+}
