@@ -1,9 +1,11 @@
 """Follows docs/start/getting-started.md as a household does, with the package under systemd and the page in Chromium.
 
-The household knows one password and the text of one sheet. It sets up three machines, downloads a file of the server,
-replaces a laptop, and gets everything back after a fire from the sheet and a USB disk.
+The household knows one password and the text of one sheet. Its server has folders of its own, `desk` has two users and
+three jobs, and `laptop` declines the recovery key. A fire leaves only that laptop and the older of two USB disks. One
+command on each new machine then brings everything back.
 
-Usage, as root: python3 .ci/household PACKAGE
+Usage, as root: python3 .ci/household PACKAGE [PROGRAM]
+With the PROGRAM of an earlier release, the household runs that until the fire.
 It needs systemd-container, libnss-systemd, sudo, iproute2, procps and chromium. Everything runs in private namespaces
 that reach no real network. After a failure, the machines' files and journals stay in the directory that it names.
 """
@@ -24,11 +26,24 @@ SERVER = "192.0.2.1"
 REMINDER = "recovery sheet"
 # "kit" alone may be one of the fifteen words.
 KIT_ADVICE = "recovery kit|(its|own|new|old) kit|key export"
+DESK_POLICIES = [
+    "sources=/etc sources+=/home",
+    "--job main exclude+=/home/bob/videos",
+    "--job work sources=/home/ada/work 'schedule=every 1h'",
+    "--job videos sources=/home/bob/videos",
+]
+DESK_FILES = ["ada/work/report.txt", "bob/school/essay.txt", "bob/videos/holiday.mp4"]
 
 
 def require(holds: object, what: str) -> None:
     if not holds:
         raise Failure(what)
+
+
+def list_files(machine: Machine, folders: str) -> list[str]:
+    """Each path below these folders with its owner and mode, and each file's checksum."""
+    listing = machine.check(f"find {folders} -printf '%p %u:%g %m\\n' -type f -exec sha256sum {{}} +")
+    return sorted(listing.splitlines())
 
 
 class Sheet:
@@ -51,40 +66,57 @@ class Household:
     def __init__(self, house: House) -> None:
         self.house = house
         self.browser = Browser(house.directory)
-        self.usb = house.disk("usb")
-        self.server = Machine(house, "server", SERVER, (house.disk("backup"), self.usb))
-        self.server.check("mkdir /srv/photos; echo a cat >/srv/photos/cat.jpg")
+        self.away_disk = house.disk("usb-away")
+        disks = (house.disk("backup"), house.disk("usb-home"), self.away_disk)
+        self.server = Machine(house, "server", SERVER, disks)
+        self.server.check("""install -d -o ada -g ada /srv/photos; install -d -m 700 /srv/private
+            echo a will >/srv/private/will.txt""")
+        self.server.check("echo a kitten >/srv/photos/cat.jpg; touch -d '7 days ago' /srv/photos/cat.jpg", as_root=False)
         self.page = ""
 
     def run(self) -> None:
+        remembers_server = not self.house.earlier_program
         sheet = self.set_up()
         self.sign_in()
         require(REMINDER not in self.browser.text(), "the page asks for a sheet that is confirmed")
-        laptop = self.add_machine("laptop", "192.0.2.101")
-        self.add_machine("desk", "192.0.2.102")
-        self.wait_for_backups(3)
-        self.download_a_file_of_the_server()
-        laptop.destroy()
-        self.replace("laptop", "192.0.2.103", sheet)
-        self.add_a_copy()
-        self.check_that_no_file_has(sheet.passphrase, " ".join(sheet.words[:3]), PASSWORD)
+        laptop = self.add_machine(Machine(self.house, "laptop", "192.0.2.101"), accepts_key=False)
+        desk = self.add_machine(Machine(self.house, "desk", "192.0.2.102", users=("ada", "bob")))
+        attic = self.add_machine(Machine(self.house, "attic", "192.0.2.103"))
+        self.wait_for_backups(4)
+        self.work(desk)
+        require(self.download_the_photo(0) == "a cat\n", "the downloaded file differs")
+        self.add_the_copies()
+        files = {machine.name: list_files(machine, "/home") for machine in [desk, attic]}
+        files_of_server = list_files(self.server, "/srv/*")
+        self.take_a_disk_away()
+        secrets = (sheet.passphrase, " ".join(sheet.words[:3]), PASSWORD)
+        self.check_that_no_file_has(*secrets)
 
-        self.house.burn()
-        self.rebuild(sheet)
+        self.house.burn(survivor=laptop)
+        self.rebuild(sheet, remembers_server)
+        require(list_files(self.server, "/srv/*") == files_of_server, "the server's files differ")
+        self.check_that_no_file_has(*secrets)
         self.sign_in()
-        desk = self.replace("desk", "192.0.2.104", sheet)
-        self.restore_the_photos_from_the_copy(desk, sheet)
+        require(self.download_the_photo(1) == "a kitten\n", "last week's version of the photo differs")
+        for name, address, users in [("desk", "192.0.2.104", ("bob", "ada")), ("attic", "192.0.2.105", ("ada",))]:
+            machine = Machine(self.house, f"new-{name}", address, (self.away_disk,), users)
+            self.replace(name, machine, sheet)
+            require(list_files(machine, "/home") == files[name], f"the files of {name} differ")
+        for survivor in [laptop, self.server]:
+            survivor.check("nuthatch backup --wait")
+        require(json.loads(self.server.check("nuthatch setup --json"))["pruning"], "pruning is off")
+        self.restore_the_photos_from_the_copy(machine, sheet)
 
         self.house.burn()
         self.interrupt_a_setup()
 
-    def begin_setup(self, server: Machine, disk: str) -> tuple[Terminal, Sheet]:
+    def begin_setup(self, server: Machine, disk: str, folders: str = "/srv/photos") -> tuple[Terminal, Sheet]:
         setup = server.type("sudo nuthatch setup --source /home")
         setup.answer("Where should backups be stored", disk)
-        setup.answer("Which folders of this machine should be backed up", "/srv/photos")
+        setup.answer("Which folders of this machine should be backed up", folders)
         setup.answer("do the other machines reach this one", "")
         setup.answer("for a household", "")
-        setup.answer(r"may the page restore.*\[/srv/photos\]", "")
+        setup.answer(rf"may the page restore.*\[{folders}\]", "/srv/photos")
         self.choose_password(setup)
         sheet = Sheet(setup.expect(r"(?s)Recovery sheet.*?Print this sheet")[0])
         return setup, sheet
@@ -128,7 +160,7 @@ class Household:
         server.destroy()
 
     def set_up(self) -> Sheet:
-        setup, sheet = self.begin_setup(self.server, "/mnt/backup")
+        setup, sheet = self.begin_setup(self.server, "/mnt/backup", "/srv/photos, /srv/private")
         self.confirm(setup, sheet)
         screen = setup.succeed()
         self.page = re.findall(r"https://\S+:8600", screen)[-1]
@@ -154,16 +186,19 @@ class Household:
         self.browser.open(self.page)
         self.browser.follow("main a[href^='/fleet/']", name)
 
-    def add_machine(self, name: str, address: str) -> Machine:
-        machine = Machine(self.house, name, address)
-        machine.check(f"echo written on {name} >letter.txt", as_root=False)
+    def add_machine(self, machine: Machine, accepts_key: bool = True) -> Machine:
+        machine.check(f"echo written on {machine.name} >letter.txt", as_root=False)
         self.browser.open(self.page)
         self.follow_unlocked("a#add-machine")
         self.browser.click("#create-token")
         enroll = machine.type(self.browser.text("#enroll-line"))
         enroll.answer("Accept it", "")
-        enroll.answer("Please answer y or n", "y")
-        require(not re.search(KIT_ADVICE, enroll.succeed()), "a machine that accepts the recovery key hears of a kit")
+        enroll.answer("Please answer y or n", "y" if accepts_key else "n")
+        if accepts_key:
+            require(not re.search(KIT_ADVICE, enroll.succeed()), "a machine with the recovery key hears of a kit")
+        else:
+            enroll.answer("Show the recovery kit now", "n")
+            enroll.succeed()
         return machine
 
     def wait_for_backups(self, count: int) -> None:
@@ -173,80 +208,115 @@ class Household:
 
         wait_for(f"the first backups of {count} machines", are_protected)
 
-    def download_a_file_of_the_server(self) -> None:
+    def work(self, desk: Machine) -> None:
+        """The desk gets its jobs and files, and the photo a second version."""
+        for path in DESK_FILES:
+            owner, folder, _ = path.split("/")
+            desk.check(f"mkdir /home/{owner}/{folder}; echo {path} >/home/{path}; chown -R {owner}: /home/{owner}")
+        for policy in DESK_POLICIES:
+            self.server.check(f"nuthatch policy set client:desk {policy}")
+        for job in ["main", "work", "videos"]:
+            desk.check(f"nuthatch backup --wait --job {job}")
+        self.server.check("echo a cat >/srv/photos/cat.jpg; nuthatch backup --wait")
+
+    def download_the_photo(self, age: int) -> str:
+        """Returns a version of the photo. The newest has the age 0."""
         self.open_machine("server")
         self.follow_unlocked("a#restore")
         self.browser.submit("input[name=pattern]", "cat")
         self.browser.follow("main a", "cat.jpg")
+        if age:
+            self.browser.follow(f"ol.versions li:nth-child({age + 1}) a")
         self.browser.click("main a[href*='/restore/download?']")
         download = self.browser.downloads / "cat.jpg"
-        wait_for("the download", download.exists)
-        require(download.read_text() == "a cat\n", "the downloaded file differs")
+        wait_for("the download", lambda: download.exists() and download.stat().st_size)
+        content = download.read_text()
+        download.unlink()
+        return content
 
-    def replace(self, name: str, address: str, sheet: Sheet) -> Machine:
+    def replace(self, name: str, machine: Machine, sheet: Sheet) -> None:
         self.open_machine(name)
         self.follow_unlocked("a#replace")
         self.browser.click("#recovery button.primary")
         line = self.browser.text("#new-token")
 
-        machine = Machine(self.house, f"new-{name}", address, (self.usb,))
         recover = machine.type(sheet.command("recover"))
         recover.answer("Paste the line", line)
         recover.answer("Into which new folder", "")
         recover.answer("Word 1:", " ".join(sheet.words))
         recover.answer(r"Continue\?", "y")
+        recover.answer("Put these folders back", "y")
         recover.expect(r"Start them now\?")
         require(not machine.succeeds("systemctl --quiet is-active nuthatch-client"), "the agent has not waited")
-        letter = machine.check("cp /recovered/home/ada/letter.txt .; cat letter.txt", as_root=False)
-        require(letter == f"written on {name}\n", "the recovered file differs")
         recover.press("y\n")
         require(not re.search(KIT_ADVICE, recover.succeed()), "a recovery with the words mentions a kit")
         machine.check("systemctl --quiet is-active nuthatch-client; nuthatch backup --wait")
-        return machine
 
     def is_reminded(self) -> tuple[bool, bool]:
         """Whether `status` and the page ask for a current sheet."""
         self.browser.open(self.page)
         return REMINDER in self.server.type("sudo nuthatch status").succeed(), REMINDER in self.browser.text()
 
-    def add_a_copy(self) -> None:
+    def add_the_copies(self) -> None:
         """Every command after the first is pasted from the output before it."""
-        added = self.server.type("sudo nuthatch storage copy add usb --dir /mnt/usb").succeed()
+        self.server.type("sudo nuthatch storage copy add usb-home --dir /mnt/usb-home").succeed()
+        added = self.server.type("sudo nuthatch storage copy add usb-away --dir /mnt/usb-away").succeed()
         wait_for("both reminders", lambda: self.is_reminded() == (True, True))
         later = self.server.type(re.findall("`(.*nuthatch sheet)`", added)[0]).succeed()
         require("Keep the first sheet" in later and "Passphrase:" not in later, "a later sheet poses as the first")
         confirm = re.findall(r".*nuthatch sheet --confirm CODE", later)[0]
         self.server.type(confirm.replace("CODE", later.split()[-1])).succeed()
         wait_for("the end of both reminders", lambda: self.is_reminded() == (False, False))
-        self.server.type("sudo nuthatch storage copy run usb").succeed()
+
+    def take_a_disk_away(self) -> None:
+        """That disk then lacks a folder of the server, with its policy and its grant."""
+        self.server.type("sudo nuthatch storage copy run usb-away").succeed()
+        self.server.check("umount /mnt/usb-away")
+        wait_for("the end of the disk's service", lambda: not self.server.attempt("grep -s usb-away /proc/*/mounts").stdout)
+        self.server.check("""mkdir /srv/music; echo a song >/srv/music/song.ogg
+            nuthatch policy set client:server sources+=/srv/music
+            nuthatch web files /srv/photos /srv/music
+            nuthatch backup --wait""")
+        self.server.type("sudo nuthatch storage copy run usb-home").succeed()
 
     def check_that_no_file_has(self, *secrets: str) -> None:
         patterns = "".join(f" -e '{secret}'" for secret in secrets)
         found = self.server.attempt(f"grep -rlF{patterns} /etc /root /var /mnt").stdout
         require(not found, f"the server stores a secret in {found}")
 
-    def rebuild(self, sheet: Sheet) -> None:
-        self.server = Machine(self.house, "new-server", SERVER, (self.house.disk("new"), self.usb))
-        setup = self.server.type(sheet.command("--from COPY", COPY="/mnt/usb", NEW_DISK="/mnt/new"))
+    def rebuild(self, sheet: Sheet, remembers_server: bool) -> None:
+        disks = (self.house.disk("new"), self.away_disk)
+        self.server = Machine(self.house, "new-server", SERVER, disks, users=("bob", "ada"))
+        setup = self.server.type(sheet.command("--from COPY", COPY="/mnt/usb-away", NEW_DISK="/mnt/new"))
         for number, line in enumerate(sheet.key_lines, 1):
             setup.answer(f"Line {number}:", line)
         setup.answer("Passphrase for the root key", sheet.passphrase.upper())
         setup.answer(r"Continue\?", "y")
         self.choose_password(setup)
+        if not remembers_server:
+            setup.answer(r"was the server itself.*\[server\]", "")
+        setup.expect("Word 1:")
+        require(not self.server.succeeds("pgrep -f '[n]uthatch (node|web)'"), "a service runs while the words are typed")
+        setup.press(" ".join(sheet.words) + "\n")
+        if remembers_server:
+            setup.answer(r"may the page restore.*\[/srv/photos\]", "")
+        else:
+            setup.answer(r"may the page restore.*\[/srv/photos, /srv/private\]", "/srv/photos")
+        setup.answer("Put these folders back", "y")
         require(not re.search(r"[`:] ?nuthatch (?!alert add --help)", setup.succeed()), "a command lacks sudo")
-        refusal = self.server.type(sheet.command("recover"))
-        refusal.expect("must never be typed")
-        refusal.end()
+        self.server.check("systemctl --quiet is-active nuthatch-client")
+        granted = json.loads(self.server.check("nuthatch web files --json"))["folders"]
+        require(granted == ["/srv/photos"], f"the page may restore {granted}")
 
     def restore_the_photos_from_the_copy(self, machine: Machine, sheet: Sheet) -> None:
-        restore = machine.type(sheet.command("restore", FOLDER="/back", COPY="/mnt/usb", NAME="server"))
+        restore = machine.type(sheet.command("restore", FOLDER="/back", COPY="/mnt/usb-away", NAME="server"))
         restore.answer("Word 1:", " ".join(sheet.words))
         restore.succeed()
         require(machine.check("cat /back/srv/photos/cat.jpg") == "a cat\n", "the server's file differs")
 
 
 def main() -> None:
-    if len(sys.argv) != 2:
+    if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
     if "NUTHATCH_HOUSEHOLD_DIR" not in os.environ:
         directory = tempfile.mkdtemp(prefix="household-")
@@ -263,7 +333,8 @@ def main() -> None:
     os.umask(0o022)
     # The containers keep their locks there, and another run must not see them.
     run("mount", "-t", "tmpfs", "run", "/run")
-    house = House(Path(os.environ["NUTHATCH_HOUSEHOLD_DIR"]), Path(sys.argv[1]))
+    earlier_program = Path(sys.argv[2]).resolve() if len(sys.argv) == 3 else None
+    house = House(Path(os.environ["NUTHATCH_HOUSEHOLD_DIR"]), Path(sys.argv[1]), earlier_program)
     try:
         Household(house).run()
     except Failure as failure:

@@ -14,10 +14,8 @@ from typing import TypeVar
 
 TIMEOUT_SECS = 300
 PATH = "/usr/sbin:/usr/bin"
-USER_ID = 1000
+FIRST_USER_ID = 1000
 ETC = {
-    "passwd": f"root:x:0:0::/root:/bin/sh\nada:x:{USER_ID}:{USER_ID}::/home/ada:/bin/sh\n",
-    "group": f"root:x:0:\nada:x:{USER_ID}:\n",
     "nsswitch.conf": "passwd: files systemd\ngroup: files systemd\nhosts: files\n",
     "fstab": "",
     "sudoers": "ada ALL=(ALL) NOPASSWD: ALL\nDefaults use_pty, !fqdn\n",
@@ -48,8 +46,10 @@ def wait_for(what: str, find: Callable[[], Found | None]) -> Found:
 class House:
     """The network, the programs and the disks that the machines share."""
 
-    def __init__(self, directory: Path, package: Path) -> None:
+    def __init__(self, directory: Path, package: Path, earlier_program: Path | None) -> None:
         self.directory = directory
+        # Machines that are installed while this is set get it in place of the package's program.
+        self.earlier_program = earlier_program
         self.package = directory / "package"
         self.usr = directory / "usr"
         self.machines: list[Machine] = []
@@ -66,16 +66,21 @@ class House:
         run("mount", "-t", "tmpfs", "-o", "mode=755", name, path)
         return path
 
-    def burn(self) -> None:
+    def burn(self, survivor: "Machine | None" = None) -> None:
+        self.earlier_program = None
         for machine in self.machines:
-            machine.destroy()
+            if machine is not survivor:
+                machine.destroy()
 
 
 class Machine:
-    """A new installation with one ordinary user, who may use sudo."""
+    """A new installation with ordinary users, who get their ids in the given order. `ada` types, and may use sudo."""
 
-    def __init__(self, house: House, name: str, address: str, disks: tuple[Path, ...] = ()) -> None:
+    def __init__(
+        self, house: House, name: str, address: str, disks: tuple[Path, ...] = (), users: tuple[str, ...] = ("ada",)
+    ) -> None:
         self.name = name
+        self._user_ids = {user: number for number, user in enumerate(users, FIRST_USER_ID)}
         label = f"m{len(house.machines)}"
         self.root = house.directory / f"{label}-{name}"
         self._install(house.package)
@@ -88,6 +93,8 @@ class Machine:
         options = f"--quiet --boot --machine={label} --hostname={name} --register=no --keep-unit --private-network"
         options += f" --link-journal=no --console=passive --timezone=off --bind-ro={house.usr}:/usr"
         options += "".join(f" --bind={disk}:/mnt/{disk.name}" for disk in disks)
+        if house.earlier_program:
+            options += f" --bind-ro={house.earlier_program}:/usr/bin/nuthatch"
         boot = f"{join}exec systemd-nspawn {options} --directory={self.root} -- --unit=basic.target"
         with self.root.with_suffix(".log").open("w") as log:
             self._container = subprocess.Popen(["sh", "-ec", boot], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
@@ -103,14 +110,19 @@ class Machine:
 
     def _install(self, package: Path) -> None:
         shutil.copytree(package / "etc", self.root / "etc")
-        for path in ["usr", "etc/pam.d", "root", "srv", "var/lib", "var/log/journal", "home/ada"]:
+        for path in ["usr", "etc/pam.d", "root", "srv", "var/lib", "var/log/journal"]:
             (self.root / path).mkdir(parents=True)
         for path in ["bin", "sbin", "lib", "lib64"]:
             (self.root / path).symlink_to(f"usr/{path}")
         (self.root / "root").chmod(0o700)
-        os.chown(self.root / "home/ada", USER_ID, USER_ID)
         shutil.copy("/etc/os-release", self.root / "etc")
         own = {"machine-id": os.urandom(16).hex() + "\n", "hosts": f"127.0.0.1 localhost {self.name}\n"}
+        own |= {"passwd": "root:x:0:0::/root:/bin/sh\n", "group": "root:x:0:\n"}
+        for user, number in self._user_ids.items():
+            own["passwd"] += f"{user}:x:{number}:{number}::/home/{user}:/bin/sh\n"
+            own["group"] += f"{user}:x:{number}:\n"
+            (self.root / "home" / user).mkdir(parents=True)
+            os.chown(self.root / "home" / user, number, number)
         for path, text in (ETC | own).items():
             (self.root / "etc" / path).write_text(text)
 
@@ -121,7 +133,7 @@ class Machine:
         return subprocess.run(find, capture_output=True, text=True, check=False).stdout.strip()
 
     def _entering(self, script: str, as_root: bool) -> list[str]:
-        user = [] if as_root else [f"--setuid={USER_ID}", f"--setgid={USER_ID}"]
+        user = [] if as_root else [f"--{kind}={self._user_ids['ada']}" for kind in ["setuid", "setgid"]]
         enter = ["nsenter", f"--target={self._init}", "-m", "-u", "-i", "-n", "-p", "-r", "-w", *user]
         home = "/root" if as_root else "/home/ada"
         return [*enter, "env", "-i", f"--chdir={home}", f"HOME={home}", f"PATH={PATH}", "sh", "-ec", script]

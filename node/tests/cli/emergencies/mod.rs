@@ -6,6 +6,7 @@ mod guided;
 pub mod last_state;
 mod lockout;
 pub mod lost_machine;
+mod own_folders;
 pub mod rebuild;
 pub mod recovery_job;
 pub mod recovery_key;

@@ -64,7 +64,6 @@ fn the_quick_start_takes_three_commands_four_questions_and_two_hundred_words() {
 /// Makes the household that the drill assumes, and takes the words and the sheet's lines from it. Returns the sheet.
 fn before_the_fire(terminals: &mut Terminals, add_copy: impl FnOnce(&Terminals)) -> String {
     terminals.prepare("server", DOCUMENTS);
-    terminals.prepare("server", "mkdir /home/shared && echo 'Sunday at noon' >/home/shared/plans.txt");
     terminals.prepare("server", "mkdir -p /mnt/usb && umask 077 && echo 'correct horse battery staple' >passphrase");
     let options = format!("--address 127.0.0.1 {} --passphrase-file passphrase --recovery-key --json", setup_ports());
     let made = terminals.prepare("server", &format!("nuthatch setup --dir /mnt/old --source /home/ada {options}"));
@@ -72,7 +71,7 @@ fn before_the_fire(terminals: &mut Terminals, add_copy: impl FnOnce(&Terminals))
     terminals.answers.insert("(the fifteen words)", joined(&made["recovery_key"]));
     terminals.take(&start_again("server"));
 
-    for machine in ["desk", "attic", "laptop", "server"] {
+    for machine in ["desk", "laptop"] {
         let token = made["token"].as_str().unwrap();
         terminals.prepare(machine, &format!("echo {token} | nuthatch enroll --name {machine} && nuthatch backup"));
     }
@@ -83,6 +82,23 @@ fn before_the_fire(terminals: &mut Terminals, add_copy: impl FnOnce(&Terminals))
     let lines = sheet.lines().skip_while(|line| !line.starts_with("1: ")).take_while(|line| !line.is_empty());
     terminals.answers.insert("(the numbered lines of the sheet)", lines.collect::<Vec<_>>().join("\n"));
     sheet
+}
+
+/// The drill's steps for a server without folders of its own. These machines share one root directory, so nothing can be
+/// put in place; `emergencies::own_folders` checks those lines of the page.
+fn drill_steps() -> Vec<Step> {
+    let mut steps = steps(&read(&root().join(DRILL)));
+    for step in &mut steps {
+        if let Step::Type { command, shown, .. } = step
+            && command.starts_with("nuthatch setup")
+        {
+            let position = |start: &str| shown.iter().position(|line| line.starts_with(start)).unwrap();
+            let own_folders = position("Word 1:")..position("The cluster");
+            shown.drain(own_folders);
+            shown.retain(|line| !line.contains("own folders"));
+        }
+    }
+    steps
 }
 
 /// Takes a step of the drill, and returns its output.
@@ -101,13 +117,13 @@ fn the_drill_after_a_fire_works_as_printed() {
     let add = format!("nuthatch storage copy add usb --dir /mnt/usb --any-dir --port {}", reserve_port());
     let sheet = before_the_fire(&mut terminals, |terminals| _ = terminals.prepare("server", &add));
     assert!(sheet.contains("nuthatch setup --root-key - --from MOUNT_POINT --dir NEW_DISK"), "{sheet}");
-    let said: String = steps(&read(&root().join(DRILL))).iter().map(|step| take(&mut terminals, step)).collect();
+    let said: String = drill_steps().iter().map(|step| take(&mut terminals, step)).collect();
 
     // Both disks of this test are directories on one file system.
     let (preview, rest) = said.split_once("Continue? [y/N]").unwrap();
     assert!(preview.contains("The new storage is on the copy's disk"), "{preview}");
     assert!(!rest.contains("new recovery kit"), "{rest}");
-    assert!(rest.contains("neither restores nor backs up the server's own folders"), "{rest}");
+    assert!(rest.contains("Pruning    weekly"), "{rest}");
     assert_all_is_back(&terminals, "/mnt/usb");
 }
 
@@ -136,7 +152,7 @@ fn the_drill_after_a_fire_works_with_the_sheet_and_an_sftp_copy() {
         text.replace("/mnt/usb/nuthatch-copy", address).replace("/mnt/usb", address).replace(" usb", " box")
     };
     let mut said = String::new();
-    for mut step in steps(&read(&root().join(DRILL))) {
+    for mut step in drill_steps() {
         if let Step::Type { command, shown, .. } = &mut step {
             *command = adapt(command);
             *shown = shown.iter().filter(|line| !line.contains("unmount")).map(|line| adapt(line)).collect();
@@ -155,9 +171,7 @@ fn the_drill_after_a_fire_works_with_the_sheet_and_an_sftp_copy() {
 fn assert_all_is_back(terminals: &Terminals, copy: &str) {
     assert_eq!(read(&terminals.path("home/friend/urgent/letter.txt")), "Dear Bob\n");
     let files = terminals.path("home/ada");
-    for restored in ["home/desk/back", "home/attic/back", "home/laptop/from-server"] {
-        assert_same_content(&files, &restored_path(&files, &terminals.path(restored)));
-    }
+    assert_same_content(&files, &restored_path(&files, &terminals.path("home/desk/back")));
     let newest = |options: &str| {
         let listed = terminals.prepare("laptop", &format!("nuthatch snapshot show latest --json {options}"));
         serde_json::from_str::<Value>(&listed).unwrap()["id"].as_str().unwrap().to_owned()
