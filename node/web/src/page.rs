@@ -72,12 +72,20 @@ pub(super) struct SiteConfig {
 pub(super) struct BrowserSession {
     notice: Mutex<Option<ActionNotice>>,
     /// The time at which the service locks again, if this browser has unlocked it.
-    locks_at: Option<Instant>,
+    locks_at: Mutex<Option<Instant>>,
 }
 
 impl BrowserSession {
     pub(super) fn unlocked_until(locks_at: Instant) -> Self {
-        Self { notice: Mutex::default(), locks_at: Some(locks_at) }
+        Self { notice: Mutex::default(), locks_at: Mutex::new(Some(locks_at)) }
+    }
+
+    pub(super) fn locks_at(&self) -> Option<Instant> {
+        *self.locks_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn postpone_lock(&self, locks_at: Instant) {
+        *self.locks_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(locks_at);
     }
 }
 
@@ -190,12 +198,12 @@ impl PageContext {
 
     /// Whether the passphrase would give this browser an admin's pages.
     pub(super) fn can_unlock(&self) -> bool {
-        self.site.has_admin_key.load(Relaxed) && self.session.locks_at.is_none()
+        self.site.has_admin_key.load(Relaxed) && self.session.locks_at().is_none()
     }
 
     /// The seconds until the service locks again, if this browser has unlocked it.
     pub(super) fn unlocked_secs(&self) -> Option<u64> {
-        self.session.locks_at.map(|locks_at| locks_at.saturating_duration_since(Instant::now()).as_secs())
+        self.session.locks_at().map(|locks_at| locks_at.saturating_duration_since(Instant::now()).as_secs())
     }
 
     fn access(&self) -> KeyRole {
@@ -233,7 +241,7 @@ impl PageContext {
             ("policies", "Policies", shows_all_sections),
             ("tokens", "Tokens", shows_all_sections),
             ("orchestrators", "Orchestrators", self.sees_cluster() && !self.site.has_one_orchestrator.load(Relaxed)),
-            ("audit", "Audit log", shows_all_sections && (self.is_admin() || self.session.locks_at.is_some())),
+            ("audit", "Audit log", shows_all_sections && (self.is_admin() || self.session.locks_at().is_some())),
             ("my-backups", "My backups", self.site.has_my_backups),
             ("restore", "Restore", self.site.has_restore),
         ];
@@ -271,6 +279,13 @@ impl PageContext {
     pub(super) fn redirect_with_notice(&self, path: &str, notice: ActionNotice) -> Response {
         *self.session.notice.lock().unwrap_or_else(PoisonError::into_inner) = Some(notice);
         Redirect::to(&format!("{}{path}", self.base)).into_response()
+    }
+
+    /// Takes the notice if it has a new enrollment token, which the page of that token shows among its steps.
+    pub(super) fn take_enrollment(&self) -> Option<(String, ActionNotice)> {
+        let mut pending = self.session.notice.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(NoticeToken::Enrollment(token)) = &pending.as_ref()?.token else { return None };
+        Some((token.clone(), pending.take()?))
     }
 
     pub(super) fn take_notice(&self) -> Option<ActionNotice> {

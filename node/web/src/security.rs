@@ -217,6 +217,11 @@ async fn admit(gate: &LinkGate, request: Request, next: Next) -> Result<Response
     Ok(run_page(gate.site.clone(), session, request, next).await)
 }
 
+/// Whether a page's script has sent the request, and not a person.
+pub(super) fn is_background(headers: &HeaderMap) -> bool {
+    headers.contains_key("x-background")
+}
+
 /// Runs the handler of an admitted request, and renders its error with the navigation.
 pub(super) async fn run_page(
     site: Arc<SiteConfig>,
@@ -225,7 +230,7 @@ pub(super) async fn run_page(
     next: Next,
 ) -> Response {
     // A page that updates itself in the background must not use up the notice that the next page shows.
-    let session = if request.headers().contains_key("x-background") { Arc::default() } else { session };
+    let session = if is_background(request.headers()) { Arc::default() } else { session };
     let page = PageContext::new(site, session, request.uri().path());
     request.extensions_mut().insert(page.clone());
     let mut response = next.run(request).await;

@@ -146,7 +146,7 @@ fn only_the_browser_that_typed_the_passphrase_is_an_admin_and_only_until_the_loc
     let service = Service::start_as(hasty, &fleet);
     service.send("POST /policies/edit", &before_restart, change).is(403, ASKS);
 
-    // So does the end of its time, although the browser goes on using the page and keeps its cookie.
+    // So does the end of its longest time, although the browser goes on using the page and keeps its cookie.
     let expired = unlock(&service, &session);
     eventually(|| service.send("GET /audit", &expired, "").status, |status| *status == 403);
     service.send("POST /policies/edit", &expired, change).is(403, ASKS);

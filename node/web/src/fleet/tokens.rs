@@ -1,4 +1,6 @@
-//! The tokens page, which lists, creates and revokes enrollment tokens.
+//! The tokens page, which lists, creates and revokes enrollment tokens, and shows the machines that arrive with a new one.
+//!
+//! A household knows it as "Add a machine", and knows a token only as a line to paste.
 
 use std::cmp::Reverse;
 
@@ -16,18 +18,24 @@ use node_session::{
     options::value_parsers,
     settings::units,
 };
-use protocol::{limits::TOKEN_USES_MAX, record::Domain, time::UnixMillis, wire::TokenStatus};
+use protocol::{
+    ids::{ClientId, TokenId},
+    limits::TOKEN_USES_MAX,
+    record::Domain,
+    time::UnixMillis,
+    wire::{ClientStatus, TokenStatus},
+};
 use serde::Deserialize;
 
 use super::{
     FleetState, SharedFleet,
-    widgets::{PagerQuery, RelativeTime, StatusBadge, TablePager, safe_text},
+    widgets::{RelativeTime, StatusBadge, TablePager, safe_text},
     with_page_timeout,
 };
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{self, ActionNotice, PageContext, render},
+    page::{self, ActionNotice, MessageHtml, PageContext, render},
 };
 
 /// The fields of the form, as they were typed.
@@ -53,6 +61,14 @@ impl Default for NewTokenForm {
     }
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct TokensQuery {
+    page: String,
+    /// The id of the token whose machines the page waits for.
+    added: String,
+}
+
 #[derive(Deserialize)]
 pub(super) struct RevokeTokenForm {
     token: String,
@@ -69,6 +85,46 @@ struct TokensPage {
     tokens: Vec<TokenRow>,
     pager: TablePager,
     command: CommandLine,
+    /// The text of the token that was just created, with the notice about it.
+    new_line: Option<(String, ActionNotice)>,
+    arrival: Option<Arrival>,
+}
+
+/// The last step of adding a machine.
+struct Arrival {
+    token: TokenId,
+    /// Whether more machines can enroll with the token.
+    is_usable: bool,
+    machines: Vec<ArrivedMachine>,
+}
+
+struct ArrivedMachine {
+    id: ClientId,
+    name: String,
+    first_backup: &'static str,
+}
+
+impl Arrival {
+    async fn load(fleet: &FleetState, token: &TokenStatus) -> Result<Self, PageError> {
+        let clients = with_page_timeout(fleet.session.operator.clients()).await?;
+        let arrived = clients.iter().filter(|client| client.enrollment.token == token.token && !client.revoked);
+        Ok(Self {
+            token: token.token,
+            is_usable: token::state_word(token, fleet.now()) == "good",
+            machines: arrived.map(ArrivedMachine::new).collect(),
+        })
+    }
+}
+
+impl ArrivedMachine {
+    fn new(client: &ClientStatus) -> Self {
+        let first_backup = match (client.newest, client.lease) {
+            (Some(_), _) => "Its first backup is complete.",
+            (None, Some(_)) => "Its first backup is running.",
+            (None, None) => "It has no backup yet.",
+        };
+        Self { id: client.enrollment.client, name: safe_text(&client.enrollment.name), first_backup }
+    }
 }
 
 struct DomainChoice {
@@ -115,14 +171,23 @@ impl TokensPage {
         fleet: &FleetState,
         page: PageContext,
         form: NewTokenForm,
-        page_number: &str,
+        query: &TokensQuery,
     ) -> Result<Self, PageError> {
         let mut tokens = with_page_timeout(fleet.session.operator.tokens()).await?;
         let domains = with_page_timeout(domains(&fleet.session)).await?;
         let is_admin = fleet.is_admin().await?;
         let now = fleet.now();
+        let arrival = match tokens.iter().find(|token| token.token.to_string() == query.added) {
+            Some(token) => Some(Arrival::load(fleet, token).await?),
+            None => None,
+        };
+        if page.is_household() {
+            // A refusal may be the only sign that a line was stolen.
+            let is_unused = |token: &TokenStatus| token::state_word(token, now) == "good";
+            tokens.retain(|token| is_unused(token) || token.refused.is_some());
+        }
         tokens.sort_by_key(|token| (token::state_word(token, now) != "good", Reverse(token.expires)));
-        let pager = TablePager::new(tokens.len(), page_number, &format!("{}/tokens", page.base));
+        let pager = TablePager::new(tokens.len(), &query.page, &format!("{}/tokens", page.base));
         let choice =
             |domain: &Domain| DomainChoice { name: domain.name.clone(), is_selected: domain.name == form.domain };
         Ok(Self {
@@ -131,24 +196,42 @@ impl TokensPage {
             error: None,
             tokens: tokens[pager.range.clone()].iter().map(|token| TokenRow::new(token, &domains, now)).collect(),
             command: page.operator_command("token list"),
+            new_line: page.take_enrollment(),
+            arrival,
             pager,
             form,
             page,
         })
+    }
+
+    fn has_refusal(&self) -> bool {
+        self.tokens.iter().any(|token| token.refused.is_some())
+    }
+
+    /// Whether one button stands for the whole form. It asks for the password if the page has locked meanwhile.
+    fn has_one_button(&self) -> bool {
+        self.page.is_household() && self.page.offers_changes() && self.domains.len() == 1
     }
 }
 
 pub(super) async fn list(
     State(fleet): SharedFleet,
     page: PageContext,
-    Query(paged): Query<PagerQuery>,
+    Query(query): Query<TokensQuery>,
 ) -> Result<Response, PageError> {
-    page.require_household_unlock()?;
-    render(&TokensPage::load(&fleet, page, NewTokenForm::default(), &paged.page).await?)
+    // The lock may close while the page waits for a machine.
+    if query.added.is_empty() {
+        page.require_household_unlock()?;
+    }
+    render(&TokensPage::load(&fleet, page, NewTokenForm::default(), &query).await?)
 }
 
-/// Validates the form and creates the enrollment token. Returns the notice that shows it once.
-async fn issue_token(fleet: &FleetState, page: &PageContext, form: &NewTokenForm) -> Result<ActionNotice, PageError> {
+/// Validates the form and creates the enrollment token. Returns its id, and the notice that shows it once.
+async fn issue_token(
+    fleet: &FleetState,
+    page: &PageContext,
+    form: &NewTokenForm,
+) -> Result<(TokenId, ActionNotice), PageError> {
     let invalid = |field: &str, why: String| PageError::invalid(format!("{field}: {why}"));
     let name = if form.name.trim().is_empty() { "token" } else { form.name.trim() };
     let name = value_parsers::label(name).map_err(|why| invalid("Name", why))?;
@@ -164,10 +247,14 @@ async fn issue_token(fleet: &FleetState, page: &PageContext, form: &NewTokenForm
     let command = command.option("--uses", uses.to_string()).option("--expires", form.expires.trim());
     let machines = human::counted(uses.into(), "machine");
     let until = human::time(UnixMillis(expires_ms));
-    let mut text = format!("The token can enroll {machines} until {until}. It is shown only once.");
-    text.extend(loopback_warning(&fleet.session).map(|warning| format!(" {warning}")));
+    let text = format!("The line admits {machines} until {until}. It is shown only once.");
     let command = tags.iter().fold(command, |command, tag| command.option("--tag", tag));
-    Ok(ActionNotice { token: Some(page::NoticeToken::Enrollment(token.to_text())), ..ActionNotice::new(text, command) })
+    let notice = ActionNotice {
+        token: Some(page::NoticeToken::Enrollment(token.to_text())),
+        notes: loopback_warning(&fleet.session).map(MessageHtml::new).into_iter().collect(),
+        ..ActionNotice::new(text, command)
+    };
+    Ok((token.id(), notice))
 }
 
 pub(super) async fn create(
@@ -178,9 +265,9 @@ pub(super) async fn create(
     fleet.require_admin("create tokens", "token create").await?;
     match issue_token(&fleet, &page, &form).await {
         // After the redirect, reloading the page does not send the form again.
-        Ok(notice) => Ok(page.redirect_with_notice("/tokens", notice)),
+        Ok((id, notice)) => Ok(page.redirect_with_notice(&format!("/tokens?added={id}"), notice)),
         Err(error) => {
-            let listing = TokensPage::load(&fleet, page, form, "").await?;
+            let listing = TokensPage::load(&fleet, page, form, &TokensQuery::default()).await?;
             Ok((error.status, render(&TokensPage { error: Some(error), ..listing })?).into_response())
         }
     }
@@ -198,7 +285,11 @@ pub(super) async fn revoke(
     if !token.revoked {
         fleet.session.operator.revoke_token(token.token, "").await?;
     }
-    let text = format!("Revoked {}. Machines that enrolled with it are not affected.", name_with_id(token));
+    let text = if page.is_household() {
+        "The line no longer works.".into()
+    } else {
+        format!("Revoked {}. Machines that enrolled with it are not affected.", name_with_id(token))
+    };
     Ok(page.redirect_with_result(
         "/tokens",
         text,

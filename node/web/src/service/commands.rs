@@ -34,7 +34,7 @@ pub(crate) enum WebServiceCommand {
     /// nuthatch-web, if that is installed.
     ///
     /// With the role admin, which needs the root key, the service also gets an admin key that is stored only under an
-    /// unlock passphrase. A signed-in browser is an operator, and that passphrase makes it an admin for five minutes.
+    /// unlock passphrase. A signed-in browser is an operator, and that passphrase makes it an admin for up to an hour.
     /// `nuthatch admin remove web-admin` withdraws the key.
     ///
     /// With --household, one password does both. Once unlocked, that page can also order restores, replace a lost

@@ -277,11 +277,11 @@ impl PreparedService {
     /// Explains how to reach the service.
     pub fn text(&self) -> String {
         let Self { url, listen, name, role, .. } = self;
-        let mut text = format!("The fleet page is set up at {url}, and listens on TCP {listen}.\n");
+        let mut text = format!("The page is set up at {url}, and listens on TCP {listen}.\n");
         text += &match &self.admin {
             Some(_) if self.household => "Your password signs a browser in, and unlocks it for changes.\n".into(),
             Some(admin) => format!(
-                "The unlock passphrase makes a browser an admin for five minutes. The audit log names it {admin:?}.\n\
+                "The unlock passphrase makes a browser an admin for up to an hour. The audit log names it {admin:?}.\n\
                  To withdraw that key, run {}.\n",
                 admin_key::removal_command(admin)
             ),

@@ -49,7 +49,7 @@ pub(super) fn read_new_secret(file: Option<&Path>, noun: &str, flag: &str) -> Re
             Passphrase::new(&typed)
         }
         None => {
-            let message = format!("the fleet page needs a new {noun}, but there is no terminal to ask for it");
+            let message = format!("the page needs a new {noun}, but there is no terminal to ask for it");
             let hint = format!("Put it in a file that only you can read, and add {flag} FILE.");
             return Err(CliError::usage(message).hint(hint));
         }

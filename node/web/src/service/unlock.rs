@@ -23,7 +23,7 @@ use protocol::failure::Code;
 use super::{
     allowed,
     gate::{BrowserSessionId, LoginGate, read_form, return_path, wait_message},
-    unlocked::{BufferedRequest, unlocked_for},
+    unlocked::{BufferedRequest, unlocked_for_at_most},
 };
 use crate::{
     error::PageError,
@@ -106,6 +106,9 @@ impl LoginGate {
 
         let cookies = security::cookie_values(&parts.headers, &self.unlock_cookie_name());
         let unlocked = self.unlocked_keys.find(session_id, &cookies);
+        if let Some(unlocked) = unlocked.as_ref().filter(|_| !security::is_background(&parts.headers)) {
+            unlocked.record_work();
+        }
         if is_allowed && let Some(unlocked) = &unlocked {
             let response = unlocked.answer(BufferedRequest { parts: parts.clone(), body: body.clone() }).await;
             let is_withdrawn = response.status() == StatusCode::FORBIDDEN && !self.has_admin_key();
@@ -253,7 +256,7 @@ async fn unlock(
     };
     let secure = if gate.settings.url.is_https { "; Secure" } else { "" };
     let name = gate.unlock_cookie_name();
-    let secs = unlocked_for().as_secs();
+    let secs = unlocked_for_at_most().as_secs();
     let cookie = format!("{name}={cookie}; Path=/; Max-Age={secs}; HttpOnly; SameSite=Strict{secure}");
     Ok(([(header::SET_COOKIE, cookie)], response).into_response())
 }

@@ -30,8 +30,10 @@ use crate::{
     restore, security,
 };
 
-/// The time from the passphrase to the lock. Use does not extend it.
+/// The time from a person's last request to the lock.
 const UNLOCKED_FOR: Duration = Duration::from_secs(5 * 60);
+/// Work keeps the lock open for this many times as long, an hour, so that stolen cookies cannot keep it open for good.
+const UNLOCKED_PERIODS_MAX: u32 = 12;
 /// The time that a change which has begun gets to finish after the lock.
 const FINISH_WITHIN: Duration = Duration::from_secs(60);
 const FINISH_POLL: Duration = Duration::from_millis(100);
@@ -40,13 +42,18 @@ const WAITING_FORMS_MAX: usize = 16;
 /// A waiting form may hold a secret, and must not be sent long after it was filled in.
 const WAITING_FORM_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
-/// The time from the passphrase to the lock. A debug build can shorten it, because tests cannot wait five minutes.
-pub(super) fn unlocked_for() -> Duration {
+/// The time from the last work to the lock. A debug build can shorten it, because tests cannot wait five minutes.
+fn unlocked_for() -> Duration {
     if !cfg!(debug_assertions) {
         return UNLOCKED_FOR;
     }
     let for_tests = std::env::var("NUTHATCH_TEST_UNLOCK_SECS").ok();
     for_tests.and_then(|secs| secs.parse().ok()).map_or(UNLOCKED_FOR, Duration::from_secs)
+}
+
+/// The longest time from the passphrase to the lock.
+pub(super) fn unlocked_for_at_most() -> Duration {
+    unlocked_for() * UNLOCKED_PERIODS_MAX
 }
 
 /// A request with its complete body, which can be answered later or by other pages.
@@ -61,9 +68,16 @@ pub(super) struct UnlockedPages {
     pages: Router,
     /// Its notices may hold a new token, so a copy of the session's cookie alone must not get them.
     pub(super) session: Arc<BrowserSession>,
+    /// The time beyond which no work postpones the lock.
+    latest_lock: Instant,
 }
 
 impl UnlockedPages {
+    /// Postpones the lock, because a person has opened a page or sent a form.
+    pub(super) fn record_work(&self) {
+        self.session.postpone_lock(self.latest_lock.min(Instant::now() + unlocked_for()));
+    }
+
     /// Answers a request that the allow-list has passed.
     pub(super) async fn answer(&self, BufferedRequest { mut parts, body }: BufferedRequest) -> Response {
         // A second router would add its path parameters to those of the first.
@@ -76,10 +90,15 @@ impl UnlockedPages {
 
 struct UnlockedEntry {
     cookie_hash: blake3::Hash,
-    locks_at: Instant,
     unlocked: UnlockedPages,
     /// Wakes the timer for an early lock.
     early_lock: CancellationToken,
+}
+
+impl UnlockedEntry {
+    fn is_open(&self) -> bool {
+        self.unlocked.session.locks_at().is_some_and(|locks_at| Instant::now() < locks_at)
+    }
 }
 
 impl Drop for UnlockedEntry {
@@ -136,25 +155,23 @@ impl UnlockedKeys {
             let file_pages = restore::reading_routes().with_state(Arc::new(files));
             pages = pages.merge(fleet::with_access_check(file_pages, fleet.clone()));
         }
-        let unlocked = UnlockedPages { pages: pages.layer(middleware::from_fn(run)), session };
+        let latest_lock = Instant::now() + unlocked_for_at_most();
+        let unlocked =
+            UnlockedPages { pages: pages.layer(middleware::from_fn(run)), session: session.clone(), latest_lock };
 
         let cookie = security::new_secret();
         let locked = CancellationToken::new();
-        let entry = UnlockedEntry {
-            cookie_hash: digest(&cookie),
-            locks_at,
-            unlocked: unlocked.clone(),
-            early_lock: locked.clone(),
-        };
+        let entry =
+            UnlockedEntry { cookie_hash: digest(&cookie), unlocked: unlocked.clone(), early_lock: locked.clone() };
         lock(&self.entries).insert(session_id.to_owned(), entry);
-        self.timers.spawn(drop_key(Arc::downgrade(&self.entries), fleet, locks_at, locked));
+        self.timers.spawn(drop_key(Arc::downgrade(&self.entries), fleet, session, locked));
         (unlocked, cookie)
     }
 
     /// Returns the pages if this browser has unlocked them, and its time has not passed.
     pub(super) fn find(&self, session_id: &str, cookies: &[String]) -> Option<UnlockedPages> {
         let entries = lock(&self.entries);
-        let entry = entries.get(session_id).filter(|entry| Instant::now() < entry.locks_at)?;
+        let entry = entries.get(session_id).filter(|entry| entry.is_open())?;
         cookies.iter().any(|cookie| digest(cookie) == entry.cookie_hash).then(|| entry.unlocked.clone())
     }
 
@@ -189,13 +206,19 @@ impl UnlockedKeys {
 async fn drop_key(
     entries: Weak<UnlockedEntries>,
     fleet: Arc<FleetState>,
-    locks_at: Instant,
+    session: Arc<BrowserSession>,
     locked: CancellationToken,
 ) {
-    let _ = timeout_at(locks_at, locked.cancelled()).await;
-    if let Some(entries) = entries.upgrade() {
-        lock(&entries).retain(|_, entry| Instant::now() < entry.locks_at);
+    // Work postpones the lock, but never beyond `latest_lock`.
+    while let Some(locks_at) = session.locks_at().filter(|locks_at| Instant::now() < *locks_at) {
+        if timeout_at(locks_at, locked.cancelled()).await.is_ok() {
+            break;
+        }
     }
+    if let Some(entries) = entries.upgrade() {
+        lock(&entries).retain(|_, entry| !Arc::ptr_eq(&entry.unlocked.session, &session));
+    }
+    drop(session);
     let unused = async {
         // Each request that is under way has a reference of its own.
         while Arc::strong_count(&fleet) > 1 {
@@ -219,8 +242,11 @@ mod tests {
         let early_lock = CancellationToken::new();
         let entry = UnlockedEntry {
             cookie_hash: digest(cookie),
-            locks_at: Instant::now() + UNLOCKED_FOR,
-            unlocked: UnlockedPages { pages: Router::new(), session: Arc::default() },
+            unlocked: UnlockedPages {
+                pages: Router::new(),
+                session: Arc::new(BrowserSession::unlocked_until(Instant::now() + UNLOCKED_FOR)),
+                latest_lock: Instant::now() + unlocked_for_at_most(),
+            },
             early_lock: early_lock.clone(),
         };
         lock(&keys.entries).insert(session_id.to_owned(), entry);
@@ -242,6 +268,22 @@ mod tests {
         assert!(keys.find("b", &cookies).is_none());
 
         tokio::time::advance(UNLOCKED_FOR).await;
+        assert!(keys.find("a", &cookies).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn work_keeps_a_key_for_an_hour_and_no_longer() {
+        let keys = UnlockedKeys::default();
+        unlock(&keys, "a", "cookie");
+        unlock(&keys, "idle", "cookie");
+        let cookies = ["cookie".to_owned()];
+        for _ in 0..59 {
+            tokio::time::advance(Duration::from_secs(60)).await;
+            keys.find("a", &cookies).unwrap().record_work();
+        }
+        assert!(keys.find("idle", &cookies).is_none());
+
+        tokio::time::advance(Duration::from_secs(60)).await;
         assert!(keys.find("a", &cookies).is_none());
     }
 

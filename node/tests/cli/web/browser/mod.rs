@@ -159,6 +159,7 @@ fn make_a_token(browser: &mut Browser, demo: &Demo) {
     let mut enroll = nuthatch();
     enroll.args(["enroll", "--json", "--no-start", "--name", "newcomer", "--token-file"]).arg(file);
     run(enroll.arg("--data-dir").arg(demo.work.join("newcomer"))).well();
+    browser.wait_for_text("newcomer has arrived");
 }
 
 fn download_the_old_version(browser: &mut Browser, downloads: &Path, expected: &[u8]) {
