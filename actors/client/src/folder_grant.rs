@@ -6,6 +6,7 @@
 use env::Disk;
 use protocol::{
     failure::Failure,
+    local::Status,
     path::{OsStr, OsStrExt as _, Path, PathBuf},
 };
 
@@ -19,6 +20,14 @@ pub const DEFAULT_RESTORE_DIR: &str = "/var/lib/nuthatch-restores";
 const PROTECTED_DIRS: [&str; 4] = ["/etc", "/root", "/var/lib/nuthatch", DEFAULT_RESTORE_DIR];
 
 impl FolderGrant {
+    /// The extension of a local status that has the folders which are granted to the caller.
+    pub(crate) const STATUS_EXTENSION: u32 = 8;
+
+    /// The folders that are granted to the account which has asked for `status`, unless its agent does not report them.
+    pub fn folders_in(status: &Status) -> Option<Vec<String>> {
+        status.more.read("status", Self::STATUS_EXTENSION).ok().flatten()
+    }
+
     /// The grant in a data directory. A missing or damaged file grants nothing.
     pub fn load(disk: &dyn Disk) -> Self {
         state::GRANTED_FOLDERS.load(disk).unwrap_or_default()

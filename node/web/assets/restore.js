@@ -38,6 +38,10 @@ else if (firstResults) firstResults.querySelector("[role=status]").textContent =
 const chosen = document.querySelector(".versions [aria-current]");
 if (chosen) chosen.closest("ol").scrollTop = chosen.offsetTop - 2 * chosen.offsetHeight;
 
+// On a phone, so does the strip of days.
+const day = document.querySelector(".days [aria-current]");
+if (day) day.parentElement.scrollLeft = day.offsetLeft - 2 * day.offsetWidth;
+
 const bar = document.querySelector("progress[data-events]");
 if (bar) {
   const text = document.getElementById("status");

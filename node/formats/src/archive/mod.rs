@@ -112,6 +112,8 @@ pub struct SnapshotExport {
     /// Set once nothing more will be read.
     outcome: Option<Result<(), RepoError>>,
     summary: ExportSummary,
+    /// The reason that the list of missing files gives for a directory with withheld entries.
+    withheld_reason: &'static str,
 }
 
 struct ArchiveWriter {
@@ -177,8 +179,16 @@ impl SnapshotExport {
             omissions::backup_errors(&snapshot.manifest.problems, snapshot.manifest.stats.problems, &[path]);
         let cache = ChunkCache::default();
         let summary = ExportSummary { never_saved, ..ExportSummary::default() };
-        let mut export =
-            Self { view: view.clone(), cache: cache.clone(), file: None, archive: None, outcome: None, summary };
+        let withheld_reason = "it has files of other accounts, which an admin can restore";
+        let mut export = Self {
+            view: view.clone(),
+            cache: cache.clone(),
+            file: None,
+            archive: None,
+            outcome: None,
+            summary,
+            withheld_reason,
+        };
         let encoder: Box<dyn ArchiveEncoder> = match format {
             Some(ArchiveFormat::Tar) => Box::new(TarEncoder::new(&snapshot.manifest.users, &snapshot.manifest.groups)),
             Some(ArchiveFormat::Zip) => Box::new(ZipEncoder::new()),
@@ -220,6 +230,13 @@ impl SnapshotExport {
         archive.walk = PrefetchingWalk::new(self.view.clone(), self.cache.clone(), nothing);
         archive.queued_entries = entries.into();
         self
+    }
+
+    /// Marks the export as one of granted folders, from which the agent withholds entries by name and not by owner.
+    pub fn of_granted_folders(self) -> Self {
+        let withheld_reason =
+            "it has names that start with a dot, which the page never shows; root can restore them on the server";
+        Self { withheld_reason, ..self }
     }
 
     /// Limits this snapshot to `region`, and takes the rest of the archive from `parts`.
@@ -313,7 +330,7 @@ impl SnapshotExport {
                 Some(WalkEvent::Enter(path, entry) | WalkEvent::NonDirectory(path, entry)) => (path, entry),
                 Some(WalkEvent::Leave(_)) => return Ok(true),
                 Some(WalkEvent::Withheld(path)) => {
-                    self.summary.withheld.add(&path, "it has files of other accounts, which an admin can restore");
+                    self.summary.withheld.add(&path, self.withheld_reason);
                     return Ok(true);
                 }
                 Some(WalkEvent::Damaged(path, error)) => return Err(unreadable_error(&path, error)),

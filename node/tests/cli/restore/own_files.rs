@@ -411,6 +411,10 @@ fn compare_and_tick_only_own_files(machine: &Machine, web: &Web) {
     put(&ann.home.join("docs/of-root"), "a secret");
     machine.back_up();
 
+    web.get("/my-backups").is(200, &["/restore/growth"]);
+    let growth = web.get("/restore/growth").is(200, &["What grew", "ann-letter"]);
+    assert!(!growth.body.contains("bob-letter") && !growth.body.contains("of-root"), "{growth:?}");
+
     let people = machine.fleet.file("people");
     let changes = web.get(&format!("/restore/changes?path={people}")).is(200, &["ann-letter", "hidden items"]);
     assert!(!changes.body.contains("ann-thumb"));

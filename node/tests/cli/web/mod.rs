@@ -1,9 +1,11 @@
 //! Tests of the web page, over plain HTTP and in a browser.
 
 pub mod browser;
+mod days;
 pub mod fleet_page;
 pub mod forms;
 mod household;
+mod household_steps;
 mod lockout;
 pub mod restore_pages;
 pub mod service;

@@ -1,6 +1,9 @@
-//! The page that names the largest additions of a snapshot, each with the pattern that would exclude it.
+//! The page that names the largest additions of a snapshot, each with the pattern that would exclude it, and
+//! the part of My backups that names those of the last weeks.
 
-use actors_client::snapshots::predecessor;
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use actors_client::snapshots::{ListedSnapshot, predecessor};
 use askama::Template;
 use axum::{
     extract::Query,
@@ -17,6 +20,19 @@ use crate::{
     error::PageError,
     page::{MessageHtml, PageContext, render},
 };
+
+/// The time over which My backups adds up growth. Somebody who hears of a full disk may look weeks after the cause.
+const GROWTH_PERIOD_SECS: u64 = 30 * 86_400;
+/// The paths that My backups names. The rest is small, and "Largest additions" has it.
+const GROWTH_ROWS_MAX: usize = 5;
+
+#[derive(Template)]
+#[template(path = "restore/growth.html")]
+struct GrowthView {
+    page: PageContext,
+    since: String,
+    rows: Vec<AdditionRow>,
+}
 
 #[derive(Template)]
 #[template(path = "restore/additions.html")]
@@ -73,6 +89,47 @@ pub(super) async fn show(
         commands: vec![("Show", page.client_command("snapshot show").arg(id.short()))],
         page,
     })
+}
+
+/// Answers with a part of My backups, which that page loads by itself because a comparison can be slow.
+pub(super) async fn growth(state: SharedRestore, page: PageContext) -> Result<Response, PageError> {
+    let listing = state.snapshots().await?;
+    let pairs = growth_pairs(&listing);
+    let mut additions = Vec::new();
+    for (before, after) in &pairs {
+        let (Ok(old), Ok(new)) = (&before.contents, &after.contents) else { continue };
+        let view = state.catalog.view(&after.record).await?;
+        let added = repo::find_added_data(&view, old, new).await?;
+        additions.extend(added.largest.into_iter().map(|addition| (after.record.id, addition)));
+    }
+
+    additions.sort_by_key(|(_, addition)| Reverse(addition.bytes));
+    // Two jobs may cover the same folder.
+    let mut named = BTreeSet::new();
+    additions.retain(|(_, addition)| named.insert(addition.path.clone()));
+    let rows = additions.iter().take(GROWTH_ROWS_MAX).map(|(id, addition)| addition_row(id, addition)).collect();
+    let since = pairs.iter().map(|(before, _)| before.record.taken_at()).min();
+    render(&GrowthView { page, since: since.map(human::date).unwrap_or_default(), rows })
+}
+
+/// For each job, its snapshot from the start of the period, or else its first one, and its newest. The sources may
+/// differ, because a folder that was added to a job is growth too.
+fn growth_pairs(listing: &[ListedSnapshot]) -> Vec<(&ListedSnapshot, &ListedSnapshot)> {
+    let usable: Vec<_> = listing.iter().filter(|listed| listed.can_be_latest() && listed.contents.is_ok()).collect();
+    let Some(last) = usable.last() else { return Vec::new() };
+    let is_before_period =
+        |listed: &&&ListedSnapshot| listed.record.taken_at().plus_secs(GROWTH_PERIOD_SECS) <= last.record.taken_at();
+    let origin =
+        |listed: &ListedSnapshot| (listed.record.client, listed.record.repository, listed.record.commit.series.job());
+
+    let mut seen_jobs = BTreeSet::new();
+    let mut pairs = Vec::new();
+    for newest in usable.iter().rev().filter(|listed| seen_jobs.insert(listed.record.commit.series.job())) {
+        let comparable: Vec<_> = usable.iter().copied().filter(|listed| origin(listed) == origin(newest)).collect();
+        let start = comparable.iter().rfind(is_before_period).or(comparable.first());
+        pairs.extend(start.filter(|start| start.record.id != newest.record.id).map(|start| (*start, *newest)));
+    }
+    pairs
 }
 
 fn addition_row(snapshot: &SnapshotId, addition: &AddedPath) -> AdditionRow {

@@ -75,6 +75,18 @@ pub(super) fn sources(listed: &ListedSnapshot) -> Vec<&Path> {
     listed.contents.iter().flat_map(|contents| &contents.manifest.paths).map(|path| stored_path(&path.0)).collect()
 }
 
+/// The words that follow the time of a snapshot where one is chosen. `is_newest` is about its job.
+pub(super) fn snapshot_marks(listed: &ListedSnapshot, is_newest: bool) -> Vec<String> {
+    let marks = [
+        (is_newest, "newest"),
+        (!listed.record.commit.complete, "partial"),
+        (listed.record.is_held(), "held"),
+        (!listed.is_own, "another machine"),
+        (listed.contents.is_err(), "unreadable"),
+    ];
+    marks.iter().filter(|(applies, _)| *applies).map(|(_, mark)| (*mark).to_owned()).collect()
+}
+
 /// A caution on a page.
 #[derive(Clone)]
 pub(super) struct CautionNotice {

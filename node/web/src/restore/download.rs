@@ -82,6 +82,9 @@ async fn send_archive(
     let (_, parts) = item.folder_state(&state.catalog).await?;
     let SnapshotItem { path, entry, view, picked, .. } = item;
     let mut export = SnapshotExport::of_entry(view, &contents, &path, entry, Some(format))?;
+    if state.grant.is_some() {
+        export = export.of_granted_folders();
+    }
     if !picked.is_empty() {
         export = export.limit_to(&contents, picked);
     }

@@ -6,6 +6,7 @@ use actors_client::snapshots::{ListedSnapshot, listed_job_names};
 use askama::Template;
 use axum::{
     extract::Query,
+    http::StatusCode,
     response::{IntoResponse as _, Redirect, Response},
 };
 use control::snapshots::has_named_job;
@@ -19,10 +20,12 @@ use protocol::{
     path::{Path, PathBuf},
 };
 use repo::{DirectorySize, RepoError, RepoErrorKind, SnapshotView};
+use serde::Deserialize;
 
 use super::{
     RestoreFrame, RestorePagesState, SharedRestore,
     address::{self, EntryAddress, stored_path},
+    days::{DayStrip, SnapshotCalendar},
     display::{self, EntryRow},
     download, sizes,
 };
@@ -37,6 +40,14 @@ pub(super) const ROWS_MAX: usize = 300;
 /// The newest snapshots that the menu offers. Search and the versions of a file cover all of them.
 const CHOICES_MAX: usize = 1000;
 
+/// The parameter that this page has besides its address.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct DayQuery {
+    /// A day to go to, as `2027-01-31`.
+    day: String,
+}
+
 #[derive(Template)]
 #[template(path = "restore/folder.html")]
 struct FolderPage {
@@ -48,7 +59,7 @@ struct FolderPage {
     by_size: bool,
     /// Whether the user has asked for hidden entries.
     shows_hidden: bool,
-    choices: Vec<SnapshotChoice>,
+    strip: DayStrip,
     contents: FolderContents,
     /// The equivalent of each action, after its label.
     commands: Vec<(&'static str, CommandLine)>,
@@ -93,12 +104,37 @@ pub(super) async fn show(
     state: SharedRestore,
     page: PageContext,
     Query(address): Query<EntryAddress>,
+    Query(DayQuery { day }): Query<DayQuery>,
+) -> Result<Response, PageError> {
+    let result = Box::pin(show_folder(&state, page.clone(), address, &day)).await;
+    if result.as_ref().is_err_and(|error| error.status == StatusCode::FORBIDDEN) {
+        // The agent's refusal does not say that a household's grant is the cause.
+        let frame = state.frame(Vec::new()).await;
+        if frame.scope.is_empty() || frame.scope.has_changed {
+            return no_snapshots_page(page, frame);
+        }
+    }
+    result
+}
+
+async fn show_folder(
+    state: &RestorePagesState,
+    page: PageContext,
+    address: EntryAddress,
+    day: &str,
 ) -> Result<Response, PageError> {
     let Some(listed) = state.snapshot_or_latest(&address).await? else {
-        let frame = state.frame_of_all().await?;
-        return render(&NoSnapshotsPage { command: page.client_command("backup"), page, frame });
+        return no_snapshots_page(page, state.frame_of_all().await?);
     };
     let path = if address.path.is_empty() { common_ancestor(&display::sources(&listed)) } else { address.path()? };
+    let listing = state.catalog.snapshots();
+    let calendar = SnapshotCalendar::new(&listing, &listed, &path, &address);
+    if !day.is_empty() {
+        let date = day.parse().map_err(|_| PageError::invalid("give the day in the form 2027-01-31"))?;
+        let query = calendar.query_up_to(date).unwrap_or_default();
+        return Ok(Redirect::to(&format!("{}/restore?{query}", page.base)).into_response());
+    }
+
     let id = listed.record.id;
     let view = state.catalog.view(&listed.record).await?;
     let entry = match &listed.contents {
@@ -108,15 +144,15 @@ pub(super) async fn show(
     let folder_address = EntryAddress::new(&id, &path);
     let contents = match entry.map(|entry| entry.what) {
         Ok(EntryContent::Directory { content }) if address.by_size => {
-            list_by_size(&state, &view, content, &id, &path).await?
+            list_by_size(state, &view, content, &id, &path).await?
         }
         Ok(EntryContent::Directory { content }) => {
-            list_by_name(&state, &view, content, &listed, &path, &address).await?
+            list_by_name(state, &view, content, &listed, &path, &address).await?
         }
         Ok(_) => {
             return Ok(Redirect::to(&format!("{}/restore/file?{}", page.base, folder_address.query())).into_response());
         }
-        // The snapshot menu stays on the page, because another snapshot may have the folder.
+        // The strip of days stays on the page, because another snapshot may have the folder.
         Err(error) if matches!(error.kind, RepoErrorKind::NotFound | RepoErrorKind::Corrupt) => {
             FolderContents { error: Some(error.into()), ..FolderContents::default() }
         }
@@ -134,7 +170,7 @@ pub(super) async fn show(
     let focus = (!address.path.is_empty()).then_some(&*path);
     let is_first_page = address.snapshot.is_empty() && focus.is_none() && listed.can_be_latest();
     let mut frame = if is_first_page { state.frame_of_all().await? } else { state.frame_of(&id, focus).await? };
-    frame.notices.extend(other_job_notices(&state.catalog.snapshots(), &listed, &path));
+    frame.notices.extend(other_job_notices(&listing, &listed, &path));
     render(&FolderPage {
         frame: RestoreFrame { has_focus: focus.is_none(), ..frame },
         shows_hidden: address.hidden,
@@ -142,11 +178,15 @@ pub(super) async fn show(
         crumbs: display::crumbs(&id, &path),
         address: folder_address,
         by_size: address.by_size,
-        choices: snapshot_choices(&state.catalog.snapshots(), &listed),
+        strip: calendar.strip(),
         contents,
         commands,
         page,
     })
+}
+
+fn no_snapshots_page(page: PageContext, frame: RestoreFrame) -> Result<Response, PageError> {
+    render(&NoSnapshotsPage { command: page.client_command("backup"), page, frame })
 }
 
 /// Names the other jobs that back up something below the folder, because its list shows only one snapshot.
@@ -260,7 +300,7 @@ pub(super) fn common_ancestor(sources: &[&Path]) -> PathBuf {
     ancestors.find(|path| sources.iter().all(|source| source.starts_with(path))).unwrap_or(Path::new("/")).into()
 }
 
-/// The snapshot menu, newest first. Beyond `CHOICES_MAX`, it has only the selected snapshot and the newest of each job.
+/// A menu of snapshots to compare, newest first. Beyond `CHOICES_MAX`, it has only the selected snapshot and the newest of each job.
 /// A snapshot of another series than the selected one is labelled with the common folder of its sources.
 pub(super) fn snapshot_choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> Vec<SnapshotChoice> {
     let is_selected = |listed: &ListedSnapshot| listed.record.id == selected.record.id;
@@ -276,14 +316,7 @@ pub(super) fn snapshot_choices(listing: &[ListedSnapshot], selected: &ListedSnap
         let mut parts = vec![human::time(listed.record.taken_at())];
         parts.extend(names.as_ref().map(|names| format!("job {}", names.label(&listed.record))));
         let has_other_sources = listed.record.commit.series != selected.record.commit.series;
-        let marks = [
-            (is_newest, "newest"),
-            (!listed.record.commit.complete, "partial"),
-            (listed.record.is_held(), "held"),
-            (!listed.is_own, "another machine"),
-            (listed.contents.is_err(), "unreadable"),
-        ];
-        parts.extend(marks.iter().filter(|(applies, _)| *applies).map(|(_, mark)| (*mark).to_owned()));
+        parts.extend(display::snapshot_marks(listed, is_newest));
         if has_other_sources {
             parts.push(safe_path(&common_ancestor(&display::sources(listed))));
         }

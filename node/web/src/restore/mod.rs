@@ -3,16 +3,19 @@
 //! `folder` and `search` lead to a path, and `file` to one of its versions. `download` sends content to the browser.
 //! `confirm` previews a restore on this machine, and `runs` carries it out. All links name a snapshot and a path in
 //! the way that `address` defines, and `picks` adds the entries that are ticked there. `changes` compares two
-//! snapshots. `sizes` and `additions` show what makes a backup large.
+//! snapshots. `sizes` and `additions` show what makes a backup large. `days` chooses the snapshot of a folder, and
+//! `grant` names the folders that a household's page lacks.
 
 mod additions;
 mod address;
 mod changes;
 mod confirm;
+mod days;
 mod display;
 mod download;
 mod file;
 mod folder;
+mod grant;
 mod picks;
 mod plan;
 mod preview;
@@ -52,6 +55,7 @@ pub use self::download::archive_with_parts;
 use self::{
     address::EntryAddress,
     display::{CautionNotice, EntryRow},
+    grant::{GrantScope, GrantWatcher},
     picks::TickedPaths,
     runs::RestoreRuns,
 };
@@ -72,6 +76,8 @@ pub(super) struct RestorePagesState {
     pub(super) client: Option<ClientId>,
     /// Whether the pages show only the files of the user who runs them.
     is_own_files: bool,
+    /// Present if the pages show the folders that were granted to a household's service.
+    grant: Option<GrantWatcher>,
     session: ReaderSession,
     catalog: Arc<SnapshotCatalog>,
     chunk_cache: ChunkCache,
@@ -137,6 +143,8 @@ struct RestoreFrame {
     is_own_files: bool,
     /// The machine that a household's page orders to restore. In a container, it has no directory for that.
     order_to: Option<ClientId>,
+    /// Empty unless the page is a household's.
+    scope: GrantScope,
     /// The text in the search field.
     pattern: String,
     /// Whether the search field has the keyboard's focus when the page opens.
@@ -147,9 +155,17 @@ struct RestoreFrame {
     notices: Vec<CautionNotice>,
 }
 
+impl RestoreFrame {
+    /// The machine that would carry out an order to restore this entry.
+    fn order_target(&self, address: &EntryAddress) -> Option<ClientId> {
+        self.order_to.filter(|_| address.path().is_ok_and(|path| self.scope.covers(&path)))
+    }
+}
+
 /// The routes of the Restore pages.
 pub(super) fn router(state: Arc<RestorePagesState>) -> Router {
     reading_routes()
+        .route("/restore/growth", get(additions::growth))
         .route("/restore/confirm", get(confirm::show))
         .route("/restore/jobs", post(runs::start))
         .route("/restore/jobs/{number}", get(runs::show))
@@ -211,7 +227,8 @@ impl RestorePagesState {
     /// Shows the folders that were granted to the web service. It contacts the agent when the first page is requested.
     pub(super) async fn of_grant() -> Result<Self, CliError> {
         let agent = LocalLink::new(node_host::local::dialer());
-        Ok(Self::new(ReaderSource::of_grant(&agent).await?, &host_name(), &DataArgs { data_dir: None }))
+        let state = Self::new(ReaderSource::of_grant(&agent).await?, &host_name(), &DataArgs { data_dir: None });
+        Ok(Self { grant: Some(GrantWatcher::default()), ..state })
     }
 
     fn new(source: ReaderSource, name: &str, data: &DataArgs) -> Self {
@@ -223,6 +240,7 @@ impl RestorePagesState {
             machine: escape_controls(name).into_owned(),
             is_own_files,
             client: None,
+            grant: None,
             catalog: session.catalog.clone(),
             chunk_cache: ChunkCache::default(),
             folder_sizes: Default::default(),
@@ -306,22 +324,27 @@ impl RestorePagesState {
         let address = SnapshotRef::IdPrefix(snapshot.to_string()).into();
         let paths = Vec::from_iter(path.map(Path::to_path_buf));
         let selection = self.catalog.select(&address, &paths).await.map_err(CliError::from)?;
-        Ok(self.frame(display::caution_notices(&selection.cautions, path)))
+        Ok(self.frame(display::caution_notices(&selection.cautions, path)).await)
     }
 
     /// The frame of a page about all snapshots.
     async fn frame_of_all(&self) -> Result<RestoreFrame, PageError> {
         self.snapshots().await?;
         let overview = self.catalog.overview(None).await?;
-        Ok(self.frame(display::caution_notices(&overview.cautions, None)))
+        Ok(self.frame(display::caution_notices(&overview.cautions, None)).await)
     }
 
-    fn frame(&self, notices: Vec<CautionNotice>) -> RestoreFrame {
+    async fn frame(&self, notices: Vec<CautionNotice>) -> RestoreFrame {
+        let scope = match &self.grant {
+            Some(grant) => Box::pin(grant.scope(&self.catalog.snapshots())).await,
+            None => GrantScope::default(),
+        };
         let newest = self.catalog.snapshots().last().map(|listed| listed.record.client);
         RestoreFrame {
             machine: self.machine.clone(),
             is_own_files: self.is_own_files,
             order_to: if node_host::is_in_own_image() { None } else { newest },
+            scope,
             pattern: String::new(),
             has_focus: false,
             running: self.runs.running_number(),

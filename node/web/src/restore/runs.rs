@@ -222,7 +222,7 @@ pub(super) async fn show(
     Path(number): Path<u64>,
 ) -> Result<Response, PageError> {
     let run = state.runs.get(number)?;
-    let mut frame = state.frame(run.notices.clone());
+    let mut frame = state.frame(run.notices.clone()).await;
     frame.notices.extend(run.report.get().iter().flat_map(|report| display::caution_notices(&report.cautions, None)));
     // The restore's own page needs no notice that it is running.
     frame.running.take_if(|running| *running == number);

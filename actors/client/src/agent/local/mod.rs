@@ -215,8 +215,8 @@ impl LocalUserServer {
         self.last_user_backup_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The status with the orchestrators' answer and the coverage of the caller's home.
-    async fn status_for(&self, caller: &LocalCaller) -> Status {
+    /// The status with the orchestrators' answer, the coverage of the caller's home, and their granted folders.
+    async fn status_for(&self, caller: &mut LocalCaller) -> Status {
         let answer = self.inquiry.newest_answer(&self.env, &self.link).await;
         let mut status = {
             let _turn = self.lock_last_user_backup();
@@ -228,6 +228,11 @@ impl LocalUserServer {
         let home = self.homes.coverage(&self.env, accounts, caller.user.clone(), policy, status.last_complete).await;
         if let Some(home) = home {
             status.more.set(HomeCoverage::EXTENSION, &home);
+        }
+        if let Ok(grantee) = self.with_granted_folders(caller).await {
+            let folders = grantee.iter().flat_map(|grantee| &grantee.granted_folders);
+            let folders: Vec<String> = folders.map(|folder| folder.to_string_lossy().into_owned()).collect();
+            status.more.set(FolderGrant::STATUS_EXTENSION, &folders);
         }
         status
     }

@@ -156,7 +156,7 @@ fn mount_fault(machine: &Machine, source: Source, expected: &Expected<'_>) -> Op
 
 fn page_faults(machine: &Machine, source: Source, expected: &Expected<'_>) -> Vec<String> {
     let web = Web::start_my_backups(machine.command(source, &["web", "--json"]));
-    let latest = web.get("/restore").between("<option value=\"", "\"").to_owned();
+    let latest = web.get("/restore").between("data-snapshot=\"", "\"").to_owned();
     let mut pages =
         PAGES.map(|page| (page, web.get(&with_paths(machine, &page.replace("LATEST", &latest))).body)).to_vec();
 
