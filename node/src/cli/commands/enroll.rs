@@ -243,7 +243,7 @@ fn ask_consent(terms: &Escrow, person: &mut TerminalPrompter) -> bool {
     let key = terms.key;
     if terms.binding().is_some() {
         let question = format!(
-            "This cluster has a recovery key:\n  {key}\n\
+            "The server has a recovery key:\n  {key}\n\
              Whoever has its words can get this machine's files back if it is lost. With a backup disk, they can also \
              read all of its backups, and no log records that. If you decline, the backups stay private, and you must \
              keep fifteen words of your own. Accept it?"
@@ -357,7 +357,7 @@ async fn start_agent_and_report(
     };
     output.result_with_advice(report, || {
         format!(
-            "{headline} as {:?} (client {}).\n\
+            "{headline} as {:?} (id {}).\n\
              Enrollment time: {}\n\
              Its backups can be decrypted with its keys in {}{or_kit}.\n\
              {others}\n\
@@ -374,10 +374,7 @@ async fn start_agent_and_report(
 /// Says how the agent runs, or how to start it.
 fn next_step(data_dir: &Path, is_running: bool, will_run_here: bool) -> String {
     if is_running {
-        return format!(
-            "The agent is running and backs up according to the policy: {}",
-            command!("nuthatch schedule status").line()
-        );
+        return format!("Backups now run by themselves: {}", command!("nuthatch schedule status").line());
     }
     if will_run_here {
         let restart = command!("nuthatch node run --config {}", data_dir.join(CONFIG).display()).line();

@@ -61,10 +61,10 @@ fn the_page_enrolls_once_and_shows_the_kit_until_its_copy_is_checked() {
     let form = |token| [("token", token), ("name", "laptop"), ("custody", "kit")];
 
     let mut page = Page::open(&fleet.file("a"));
-    page.get("/enroll").is(200, &["Paste the token"]);
+    page.get("/enroll").is(200, &["Paste the line"]);
     page.request("POST", "/enroll", "nuthatch=wrong", &form(&*token)).is(401, &[]);
     page.post("/enroll", &form(&*token)[..2]).is(400, &["Choose who can recover"]);
-    page.post("/enroll", &form(&*revoked)).is(400, &["revoked", "Paste the token", "value=\"laptop\""]);
+    page.post("/enroll", &form(&*revoked)).is(400, &["revoked", "Paste the line", "value=\"laptop\""]);
     assert_eq!(clients(), 0);
 
     for _ in 0..2 {

@@ -173,7 +173,7 @@ impl HouseholdKeys {
         }
         parts.push(SheetPart::Blank("Copies, with their addresses and logins:"));
         let now = human::time(SystemClock::new().now());
-        Ok(ClusterSheet { title: format!("Recovery sheet of the cluster {:?}, as of {now}", server.name), parts })
+        Ok(ClusterSheet { title: format!("Recovery sheet of {:?}, as of {now}", server.name), parts })
     }
 }
 

@@ -282,7 +282,7 @@ async fn conclude(
     // The token is shown only once, so neither a failure here nor a long backup may come before the result.
     let page = Box::pin(web::configure(page, home)).await;
     let page = page.and_then(|page| household::finish_page(state, home).map(|()| page));
-    let page = page.inspect_err(|error| output.note(&format!("Warning: the fleet page is not ready: {error}")));
+    let page = page.inspect_err(|error| output.note(&format!("Warning: the page is not ready: {error}")));
     let mut exit = if page.is_ok() { CommandExit::Success } else { CommandExit::Failed };
     let page = page.ok().flatten();
     // This may take hours, in which the page already brings other machines back.

@@ -202,7 +202,7 @@ fn new_settings(state: &SetupState, port: u16) -> Result<WebServiceSettings, Cli
     let listener =
         state.listen_address(port).parse().map_err(std::io::Error::other).and_then(node_host::sockets::tcp_listener);
     let free = listener.and_then(|listener| listener.local_addr()).map_err(|error| {
-        CliError::invalid(format!("the fleet page cannot use TCP port {port}: {error}"))
+        CliError::invalid(format!("the page cannot use TCP port {port}: {error}"))
             .hint("Choose another with --web-port.")
     })?;
     let url =
