@@ -207,11 +207,12 @@ fn print_link(server: &WebServer, output: CommandOutput) {
 fn input_lines() -> mpsc::Receiver<()> {
     let (sender, receiver) = mpsc::channel(1);
     let stdin = io::stdin();
+    // In a PID namespace, a process without a terminal may have the group 0, which `getpgrp` cannot return.
     #[cfg(unix)]
-    let is_foreground = rustix::termios::tcgetpgrp(&stdin) == Ok(rustix::process::getpgrp());
+    let is_foreground = || rustix::termios::tcgetpgrp(&stdin) == Ok(rustix::process::getpgrp());
     #[cfg(windows)]
-    let is_foreground = true;
-    if !stdin.is_terminal() || is_foreground {
+    let is_foreground = || true;
+    if !stdin.is_terminal() || is_foreground() {
         // A read cannot be cancelled, so the thread is detached. Without it, the first link still works.
         let _ = std::thread::Builder::new()
             .name("stdin".into())
