@@ -81,7 +81,9 @@ fn the_page_names_what_it_lacks_and_its_advice_works() {
         put(&fleet.path(name), "text");
     }
     let [source, music] = ["source", "music"].map(|name| fleet.file(name));
-    fleet.set("client:c", &[&format!("sources+={music}")]);
+    put(&fleet.path("disk/films/film"), "text");
+    std::os::unix::fs::symlink(fleet.path("disk"), fleet.path("link")).unwrap();
+    fleet.set("client:c", &[&format!("sources+={music}"), &format!("sources+={}", fleet.file("link/films"))]);
     fleet.client("c", &["backup"]).well();
     init_household(&fleet).well();
     let _agent = start_agent(&fleet, SOCKET);
@@ -100,6 +102,7 @@ fn the_page_names_what_it_lacks_and_its_advice_works() {
     let unlocked = unlock(&service, &session);
     let not_granted = format!("Root has not granted {music} to this page.");
     let search = get(&unlocked, "/restore/search?pattern=song").is(200, &["No name matches", &not_granted]);
+    assert!(search.body.contains("link/films lies behind a link"), "{search:?}");
     assert_plain_words(&search);
     let folder = get(&unlocked, "/restore").is(200, &["cat.txt", "Restore on the server", &not_granted]);
     assert_plain_words(&folder);
@@ -116,6 +119,21 @@ fn the_page_names_what_it_lacks_and_its_advice_works() {
     let unlocked = unlock(&service, &session);
     let found = get(&unlocked, "/restore/search?pattern=*.txt").is(200, &["song.txt", "cat.txt"]);
     assert!(!found.body.contains("Root has"), "{found:?}");
+
+    // A second job names a folder deep inside a granted one.
+    put(&fleet.path("source/work/today/draft.txt"), "text");
+    fleet.set("client:c", &["--job", "hourly", &format!("sources={source}/work/today"), "schedule=manual"]);
+    fleet.client("c", &["backup", "--job", "hourly"]).well();
+    let search = "/restore/search?pattern=*.txt";
+    let lacking = eventually(|| get(&unlocked, search), |page| page.body.contains("a grant of its own"));
+    assert!(!lacking.body.contains("draft.txt"));
+    let advice: Vec<&str> = lacking.between("<code>sudo nuthatch ", "</code>").split(' ').collect();
+    fleet.client("c", &advice).well();
+    fleet.client("c", &["backup", "--job", "main"]).well();
+    let found = get(&unlock(&service, &session), search).is(200, &["draft.txt", "song.txt", "cat.txt"]);
+    assert!(!found.body.contains("has no snapshot") && !found.body.contains("could not be read"), "{found:?}");
+    get(&unlock(&service, &session), &format!("/restore?path={source}"))
+        .is(200, &["cat.txt", "Job main", "Job hourly"]);
 }
 
 #[test]

@@ -7,9 +7,10 @@ use actors_client::{
     folder_grant::{FolderGrant, check_folder},
     snapshots::ListedSnapshot,
 };
+use env::{Env, run_blocking};
 use node_host::text::safe_path;
 use node_session::local;
-use protocol::path::Path;
+use protocol::path::{Path, PathBuf};
 
 use super::display;
 use crate::command::CommandLine;
@@ -50,7 +51,8 @@ impl UnshownReason {
 
     /// Returns `None` if the page shows the source. `shown` has the sources of the snapshots that it can read.
     fn of(source: &Path, granted: &[&Path], shown: &[&Path]) -> Option<Self> {
-        if shown.iter().any(|folder| source.starts_with(folder)) {
+        // Another job may cover the same files, but the snapshots of this source would still be missing.
+        if shown.contains(&source) {
             return None;
         }
         Some(if granted.contains(&source) {
@@ -72,17 +74,17 @@ impl UnshownReason {
             Self::PartlyGranted => format!("Root has granted only a part of {folders} to this page."),
             Self::Protected => format!("This page never shows {folders}, where the server keeps secrets."),
             Self::InsideGranted => format!(
-                "No backup that this page may read has {folders}. A job's folder that lies inside a granted one may \
-                 need a grant of its own."
+                "This page has no snapshot of the job that names {folders}. A folder inside a granted one may need a \
+                 grant of its own, because a link could lead from there to other files."
             ),
-            Self::NoBackup => format!("No backup that this page may read has {folders} yet."),
+            Self::NoBackup => format!("This page has no snapshot of the job that names {folders} yet."),
         }
     }
 }
 
 impl GrantWatcher {
     /// Asks the agent, because root can change the grant at any time, and a policy can change the sources.
-    pub(super) async fn scope(&self, listing: &[ListedSnapshot]) -> GrantScope {
+    pub(super) async fn scope(&self, env: &Env, listing: &[ListedSnapshot]) -> GrantScope {
         let agent = LocalLink::new(node_host::local::dialer());
         let Ok(status) = local::status(&agent).await else { return GrantScope::default() };
         let Some(granted) = FolderGrant::folders_in(&status) else { return GrantScope::default() };
@@ -93,18 +95,46 @@ impl GrantWatcher {
         let mut shown: Vec<&Path> = listing.iter().flat_map(display::sources).collect();
         shown.sort();
         shown.dedup();
-        GrantScope::new(&status.folders, granted, &shown)
+        let sources = doubtful_sources(&status.folders, &granted, &shown);
+        let files = env.files.clone();
+        // A grant has real paths, whereas a snapshot has a source under the path that the policy gives.
+        let find_links = move || -> (Vec<PathBuf>, Vec<PathBuf>) {
+            sources.into_iter().partition(|source| repo::resolve_parents(&*files, source) == *source)
+        };
+        let (direct, linked) = run_blocking(&*env.blocking, find_links).await;
+        let mut scope = GrantScope::new(&direct, granted, &shown);
+        for source in linked.iter().map(safe_path) {
+            scope.unshown.push(format!(
+                "{source} lies behind a link, which this page never follows. Give its job the real path."
+            ));
+        }
+        scope
     }
 }
 
+/// The sources that the page's snapshots do not name. One with a wildcard stands for the folder above its matches.
+fn doubtful_sources(sources: &[String], granted: &[String], shown: &[&Path]) -> Vec<PathBuf> {
+    let has_wildcard = |path: &Path| path.to_string_lossy().contains(['*', '?', '[']);
+    let mut doubtful = Vec::new();
+    for source in sources.iter().map(Path::new).filter(|source| source.is_absolute()) {
+        let Some(folder) = source.ancestors().find(|folder| !has_wildcard(folder)) else { continue };
+        let is_granted = granted.iter().any(|granted| folder.starts_with(Path::new(granted)));
+        let shows_matches = folder != source && is_granted && shown.iter().any(|path| path.starts_with(folder));
+        if !shows_matches && !shown.contains(&folder) && !doubtful.iter().any(|other| other == folder) {
+            doubtful.push(folder.to_path_buf());
+        }
+    }
+    doubtful
+}
+
 impl GrantScope {
-    fn new(sources: &[String], granted: Vec<String>, shown: &[&Path]) -> Self {
+    fn new(sources: &[PathBuf], granted: Vec<String>, shown: &[&Path]) -> Self {
         let granted_paths: Vec<&Path> = granted.iter().map(Path::new).collect();
         let mut unshown = Vec::new();
         let mut grantable = Vec::new();
         for reason in UnshownReason::ALL {
             let has_reason = |source: &&Path| UnshownReason::of(source, &granted_paths, shown) == Some(reason);
-            let folders: Vec<&Path> = sources.iter().map(Path::new).filter(has_reason).collect();
+            let folders: Vec<&Path> = sources.iter().map(PathBuf::as_path).filter(has_reason).collect();
             if folders.is_empty() {
                 continue;
             }
@@ -116,8 +146,9 @@ impl GrantScope {
         }
 
         // The command replaces the grant, so it repeats the present folders.
+        let start = CommandLine::new("web files").with_sudo(!node_host::is_in_own_image());
         let all_folders = granted_paths.iter().chain(&grantable);
-        let command = all_folders.fold(CommandLine::new("web files").with_sudo(true), CommandLine::arg);
+        let command = all_folders.fold(start, CommandLine::arg);
         let command = (!grantable.is_empty()).then_some(command);
         Self { granted: Some(granted), has_changed: false, unshown, command }
     }
@@ -138,18 +169,19 @@ mod tests {
 
     fn scope(sources: &[&str], granted: &[&str], shown: &[&str]) -> GrantScope {
         let owned = |paths: &[&str]| paths.iter().map(|path| (*path).to_owned()).collect::<Vec<_>>();
-        GrantScope::new(&owned(sources), owned(granted), &shown.iter().map(Path::new).collect::<Vec<_>>())
+        let shown: Vec<&Path> = shown.iter().map(Path::new).collect();
+        GrantScope::new(&doubtful_sources(&owned(sources), &owned(granted), &shown), owned(granted), &shown)
     }
 
     #[test]
     fn each_folder_is_named_with_its_own_reason() {
-        let sources = ["/srv/a", "/srv/a/hourly", "/srv/ab", "/srv/my music", "/home", "/etc", "/new", "/data/x/y"];
+        let sources = ["/srv/a", "/srv/a/b/hourly", "/srv/ab", "/srv/my music", "/home", "/etc", "/new", "/data/x/y"];
         let scope = scope(&sources, &["/srv/a", "/home/ada", "/new", "/data"], &["/srv/a", "/home/ada"]);
         let expected = [
             "Root has not granted /srv/ab, /srv/my music to",
             "Root has granted only a part of /home to",
-            "No backup that this page may read has /data/x/y. A job",
-            "No backup that this page may read has /new yet.",
+            "This page has no snapshot of the job that names /srv/a/b/hourly, /data/x/y. A folder",
+            "This page has no snapshot of the job that names /new yet.",
             "This page never shows /etc,",
         ];
         assert_eq!(scope.unshown.len(), expected.len());
@@ -158,8 +190,15 @@ mod tests {
         }
         assert_eq!(
             scope.command.unwrap().text(),
-            "sudo nuthatch web files /srv/a /home/ada /new /data /srv/ab '/srv/my music' /home /data/x/y"
+            "sudo nuthatch web files /srv/a /home/ada /new /data /srv/ab '/srv/my music' /home /srv/a/b/hourly /data/x/y"
         );
+    }
+
+    #[test]
+    fn a_wildcard_stands_for_the_folder_above_its_matches() {
+        let scope = scope(&["/srv/*", "/data/*/mail", "/data/x?"], &["/srv"], &["/srv/a"]);
+        assert_eq!(scope.unshown, ["Root has not granted /data to this page."]);
+        assert_eq!(scope.command.unwrap().text(), "sudo nuthatch web files /srv /data");
     }
 
     #[test]

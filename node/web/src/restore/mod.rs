@@ -336,7 +336,7 @@ impl RestorePagesState {
 
     async fn frame(&self, notices: Vec<CautionNotice>) -> RestoreFrame {
         let scope = match &self.grant {
-            Some(grant) => Box::pin(grant.scope(&self.catalog.snapshots())).await,
+            Some(grant) => Box::pin(grant.scope(&self.env, &self.catalog.snapshots())).await,
             None => GrantScope::default(),
         };
         let newest = self.catalog.snapshots().last().map(|listed| listed.record.client);
