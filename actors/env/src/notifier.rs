@@ -1,6 +1,9 @@
 //! The interface for delivering alerts.
 
-use protocol::{record::Target, replicated::Alert};
+use protocol::{
+    record::{ServedPage, Target},
+    replicated::Alert,
+};
 
 /// One message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,17 +16,19 @@ pub struct Notice {
     pub alerts: Vec<Alert>,
     /// The report that the message carries instead of alerts.
     pub report: Option<RenderedReport>,
+    /// The cluster's page, if it has a web service.
+    pub page: Option<ServedPage>,
 }
 
 impl Notice {
     /// A message with alerts.
     pub fn of_alerts(id: String, cluster: String, alerts: Vec<Alert>) -> Self {
-        Self { id, cluster, alerts, report: None }
+        Self { id, cluster, alerts, report: None, page: None }
     }
 
     /// A message with a report.
     pub fn of_report(id: String, cluster: String, report: RenderedReport) -> Self {
-        Self { id, cluster, alerts: Vec::new(), report: Some(report) }
+        Self { id, cluster, alerts: Vec::new(), report: Some(report), page: None }
     }
 }
 

@@ -17,7 +17,10 @@ const REASON_BYTES_MAX: usize = 1000;
 
 /// Makes one delivery attempt. A message that reached only some recipients is an error.
 pub async fn send(context: &Context, target: &Target, notice: &Notice, timeout: Duration) -> Result<(), SendError> {
-    let sent = tokio::time::timeout(timeout, context.env.notifier.send(target, notice)).await;
+    let now = context.now();
+    let page = context.records.set().read().served_page(now);
+    let notice = Notice { page, ..notice.clone() };
+    let sent = tokio::time::timeout(timeout, context.env.notifier.send(target, &notice)).await;
     let sent = sent.map_err(|_| "the request timed out")?;
     context.rejected_recipients.0.write(|rejections| match &sent {
         Ok(()) => drop(rejections.remove(&target.name)),

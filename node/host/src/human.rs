@@ -62,6 +62,18 @@ pub fn date(at: UnixMillis) -> String {
     time(at).split(' ').next().unwrap_or_default().to_owned()
 }
 
+/// `today`, `yesterday`, `Tuesday` within a week, and otherwise the [`date`].
+pub fn past_day(at: UnixMillis, now: UnixMillis) -> String {
+    let [day, today] = [at, now].map(|time| date(time).parse::<jiff::civil::Date>().ok());
+    let Some((day, today)) = day.zip(today) else { return date(at) };
+    match today.duration_since(day).as_hours() / 24 {
+        0 => "today".into(),
+        1 => "yesterday".into(),
+        2..7 => day.strftime("%A").to_string(),
+        _ => date(at),
+    }
+}
+
 /// The time at which a [`date`] begins.
 pub fn start_of_date(date: &str) -> Option<UnixMillis> {
     let zone = DISPLAY_ZONE.get().cloned().unwrap_or(TimeZone::UTC);

@@ -41,7 +41,7 @@ pub use self::{
     location::{Location, LocationSettings, Slot},
     order::{Order, RestoreSource, Task},
     payload::{Payload, Revocation},
-    person::{Person, Role},
+    person::{Person, Role, ServedPage},
     policy::{Layer, Policy, PolicyIndex, Selector, Setting, Value},
     public_address::{Route, TunnelUrl},
     root::NextRoot,

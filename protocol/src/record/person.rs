@@ -35,7 +35,30 @@ pub enum Role {
     Owner(ClientId),
 }
 
+/// The page that a web service serves, to which alerts link.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServedPage {
+    /// Its origin, such as `https://nas.lan:8600`.
+    pub url: String,
+    /// Whether root has set it up, so that an admin's commands need `sudo`.
+    pub needs_sudo: bool,
+}
+
 impl Person {
+    /// The extension that has a `ServedPage`.
+    const PAGE: u32 = 90;
+
+    /// The page, if this is the role of a web service.
+    pub fn page(&self) -> Option<ServedPage> {
+        self.more.read("person", Self::PAGE).ok().flatten()
+    }
+
+    /// The same role, for the web service that serves this page.
+    pub fn with_page(mut self, page: &ServedPage) -> Self {
+        self.more.set(Self::PAGE, page);
+        self
+    }
+
     /// Whether the person may give an order to the selected clients at `now`.
     pub fn may_order(&self, to: &Selector, now: UnixMillis) -> bool {
         let role_allows = match self.role {

@@ -52,6 +52,8 @@ impl ClientReport {
     const RESTORE_ORDERS: u32 = 4;
     /// The extension that has the code of the client's operating system. Linux clients omit it.
     const SYSTEM: u32 = 6;
+    /// The extension that has the result of `restore_order_refusal`.
+    const RESTORE_REFUSAL: u32 = 90;
 
     /// The operating system that the client claims to run. `None` if this release does not know it.
     pub fn system(&self) -> Option<System> {
@@ -74,6 +76,18 @@ impl ClientReport {
     /// The same report, from a program that understands orders to restore.
     pub fn with_restore_orders(mut self) -> Self {
         self.more.set(Self::RESTORE_ORDERS, &());
+        self
+    }
+
+    /// The reason why the client would refuse an order to restore, or `Some(None)` if it would carry one out. Clients up
+    /// to 0.7.0 do not say.
+    pub fn restore_order_refusal(&self) -> Option<Option<Cause>> {
+        self.more.read("report", Self::RESTORE_REFUSAL).ok().flatten()
+    }
+
+    /// The same report, with the reason why the client would refuse an order to restore, if it has one.
+    pub fn with_restore_order_refusal(mut self, refusal: Option<Cause>) -> Self {
+        self.more.set(Self::RESTORE_REFUSAL, &refusal);
         self
     }
 

@@ -132,6 +132,21 @@ pub struct Health {
 impl Health {
     /// The extension that has a `Silence`.
     const SILENCE: u32 = 2;
+    /// The empty extension of a client that has not come back.
+    const AWAITED: u32 = 90;
+
+    /// Whether the client has neither reported nor backed up since the cluster was rebuilt.
+    pub fn is_awaited_since_rebuild(&self) -> bool {
+        self.more.get(Self::AWAITED).is_some()
+    }
+
+    /// The same health, of a client that has not come back after a rebuild if `is_awaited`.
+    pub fn with_awaited_since_rebuild(mut self, is_awaited: bool) -> Self {
+        if is_awaited {
+            self.more.set(Self::AWAITED, &());
+        }
+        self
+    }
 
     /// The silence of the client's alerts, if one is in force.
     pub fn silence(&self) -> Option<Silence> {

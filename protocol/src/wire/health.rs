@@ -69,6 +69,7 @@ impl StorageHealth {
     const IS_BUILT_IN: u32 = 10;
     const STANDBY_COPIES: u32 = 12;
     const SHORTFALLS: u32 = 20;
+    const ANSWERING_COPIES: u32 = 90;
 
     /// Whether the primary is a built-in storage, which one machine serves.
     pub fn is_built_in(&self) -> bool {
@@ -84,6 +85,17 @@ impl StorageHealth {
     pub fn with_redundancy(mut self, is_built_in: bool, standby_copies: &[String]) -> Self {
         self.more.set(Self::IS_BUILT_IN, &is_built_in);
         self.more.set(Self::STANDBY_COPIES, &standby_copies);
+        self
+    }
+
+    /// The names of the copies that have answered the last request. Orchestrators up to 0.7.0 do not say.
+    pub fn answering_copies(&self) -> Option<Vec<String>> {
+        self.more.read("storage health", Self::ANSWERING_COPIES).ok().flatten()
+    }
+
+    /// The same state, with the copies that have answered the last request.
+    pub fn with_answering_copies(mut self, names: &[String]) -> Self {
+        self.more.set(Self::ANSWERING_COPIES, &names);
         self
     }
 

@@ -3,10 +3,14 @@
 use actors_net::AGENT;
 use control::run_history;
 use env::Env;
-use protocol::{failure::Failure, replicated::ClientReport, wire};
+use protocol::{
+    failure::Failure,
+    replicated::{Cause, ClientReport},
+    wire,
+};
 
 use super::{JobLog, RunLog, check_log, cloud_only, history, load_upgrades, lost_policy, torn_files, user_pause};
-use crate::{Client, policy::SignedPolicy, state};
+use crate::{Client, policy::SignedPolicy, self_test, state};
 
 /// Builds the status report for the orchestrators from the run log and the current policy.
 pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> ClientReport {
@@ -33,6 +37,7 @@ pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> Clien
         .with_running_orders(&log.unanswered_orders)
         .with_jobs(&JobLog::load(env).reports(env))
         .with_restore_orders()
+        .with_restore_order_refusal(restore_order_refusal(env))
         .with_unfinished_recovery(state::RECOVERY_JOB.load(&*env.disk).flatten().map(|recovery| recovery.used))
         .with_passed_checks(&checks.passed_checks())
         .with_damaged_copy(checks.damaged_copy())
@@ -43,6 +48,14 @@ pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> Clien
         .with_lapsed_paths(cloud_only::largest_lapsed_count(env))
         .with_failed_upgrade(load_upgrades(&*env.disk).failure().map(|(failed, _)| failed));
     run_history::add_to_report(report, history::records(env))
+}
+
+/// The reason why the agent would refuse an order to restore a path that is not granted to the page.
+fn restore_order_refusal(env: &Env) -> Option<Cause> {
+    if !state::HAS_RESTORE_DIR.load(&*env.disk).unwrap_or(false) {
+        return Some(Cause::NO_RESTORE_DIRECTORY);
+    }
+    self_test::is_required(&*env.disk, &env.host.name(), env.files.system()).then_some(Cause::NOT_SELF_TESTED)
 }
 
 impl Client {

@@ -218,6 +218,14 @@ declare! {
         "the page shows none of this machine's files until they are granted again",
     );
 
+    /// Whether the agent's configuration has a directory for ordered restores. Commands send reports too.
+    pub(crate) static HAS_RESTORE_DIR: StateFile<bool> = StateFile::new(
+        "has-restore-dir",
+        HeldByWriter(SCHEDULER_LOCK),
+        Discard,
+        "the page offers no ordered restore until the agent has restarted",
+    );
+
     /// The end of a user's pause.
     pub(crate) static USER_PAUSE: StateFile<UnixMillis> = StateFile::new(
         "user-pause",

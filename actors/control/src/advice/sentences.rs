@@ -172,6 +172,11 @@ pub fn address_and_reason<'a>(failure: &Failure, mut addresses: impl Iterator<It
     names_address.then(|| failure.message.replace("cannot reach ", ""))
 }
 
+/// Puts `sudo` before each `nuthatch` command that is in backticks or follows "run:".
+pub fn with_sudo(advice: &str) -> String {
+    advice.replace("`nuthatch ", "`sudo nuthatch ").replace("run: nuthatch ", "run: sudo nuthatch ")
+}
+
 /// Removes the advice to adopt a storage from its refusal, for a storage that does not belong to the cluster.
 pub fn without_advice_to_adopt(refusal: &str) -> String {
     let kept: Vec<&str> = refusal.split(". ").filter(|sentence| !sentence.contains("`nuthatch storage add`")).collect();

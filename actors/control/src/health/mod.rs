@@ -183,6 +183,7 @@ impl HealthJudge {
             Some(newest_copied.map(|at| ledger.corrected_time(at)))
         };
         let health = health.with_silence(silence).with_running(machine.running_backup).with_newest_copied(copied);
+        let health = health.with_awaited_since_rebuild(machine.is_report_lost);
         Some((health.with_jobs(&jobs.named_jobs), policy))
     }
 

@@ -45,6 +45,7 @@ pub fn late(copy: &str, settings: &LocationSettings, as_of: Option<UnixMillis>, 
     let run = Cure::RunCopy(copy);
     let problem = if settings.is_disk() {
         // The error of an unplugged disk is only a refused connection.
+        let error = error.filter(|error| sentences::classify_outage(error) != OutageCause::ConnectFailed);
         let error = error.map(|error| format!("The last attempt failed: {}.", error.trim_end_matches('.')));
         problem.explain(error.unwrap_or_default()).step(format!("Plug its disk in, and run {run}."))
     } else {

@@ -24,9 +24,10 @@ use protocol::{
     codec::DecodeError,
     ids::{ClientId, ClusterId, DomainId, Hash, NodeId, PublicKey, RepositoryId, TokenId},
     record::{
-        AllowedAuthors, Domain, Keyset, NodeAddress, Orchestrator, Payload, Person, Record, SecretId, SignedRecord,
-        Storage, StorageFlag, Subject, TokenTerms, Version,
+        AllowedAuthors, Domain, Keyset, NodeAddress, Orchestrator, Payload, Person, Record, SecretId, ServedPage,
+        SignedRecord, Storage, StorageFlag, Subject, TokenTerms, Version,
     },
+    time::UnixMillis,
 };
 
 use crate::{
@@ -442,6 +443,18 @@ impl RecordSet {
             Payload::Person(person) => Some(person),
             _ => None,
         }
+    }
+
+    /// The page of the web service that was set up last, among those that still have a role.
+    pub fn served_page(&self, now: UnixMillis) -> Option<ServedPage> {
+        let all = Subject::Person(PublicKey([0; 32]))..=Subject::Person(PublicKey([u8::MAX; 32]));
+        let services = self.winners_in(all).filter_map(|record| match record.payload() {
+            Payload::Person(person) if person.role.is_some() && now < person.expires => {
+                Some((person.expires, person.page()?))
+            }
+            _ => None,
+        });
+        services.max_by_key(|(expires, _)| *expires).map(|(_, page)| page)
     }
 
     /// Whether a client was revoked for good.

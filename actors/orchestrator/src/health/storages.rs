@@ -277,13 +277,12 @@ fn access_issues(
     Some(access.issues(now))
 }
 
-/// Adds to each storage whether one machine serves it, and which of its copies could replace the primary.
+/// Adds to each storage whether one machine serves it, which copies answer, and which could replace the primary.
 pub(super) fn with_redundancy(context: &Context, storages: Vec<StorageHealth>) -> Vec<StorageHealth> {
     let watched = watched_locations(context);
     let records = context.records.set().read();
-    let is_ready = |location: &WatchedLocation| {
-        !location.is_removable && location.probe.asked_at.is_some() && location.probe.outage.is_none()
-    };
+    let has_answered =
+        |location: &WatchedLocation| location.probe.asked_at.is_some() && location.probe.outage.is_none();
 
     let mut described = Vec::new();
     for health in storages {
@@ -294,12 +293,16 @@ pub(super) fn with_redundancy(context: &Context, storages: Vec<StorageHealth>) -
 
         let copies = records.storage(&health.repository).map(|storage| storage.copies()).unwrap_or_default();
         let mut standbys = Vec::new();
+        let mut answering = Vec::new();
         for copy in copies {
-            if its_locations.iter().any(|location| location.slot == copy.slot && is_ready(location)) {
-                standbys.push(copy.storage.name);
+            let answered = its_locations.iter().find(|location| location.slot == copy.slot && has_answered(location));
+            let Some(location) = answered else { continue };
+            if !location.is_removable {
+                standbys.push(copy.storage.name.clone());
             }
+            answering.push(copy.storage.name);
         }
-        described.push(health.with_redundancy(is_built_in, &standbys));
+        described.push(health.with_redundancy(is_built_in, &standbys).with_answering_copies(&answering));
     }
     described
 }

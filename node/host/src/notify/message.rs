@@ -1,9 +1,12 @@
 //! The text and JSON of messages, and the rendering of webhook templates.
 
 use ::env::notifier::Notice;
-use control::problem::ProblemText;
+use control::{advice::sentences::with_sudo, problem::ProblemText};
 use minijinja::{Environment, UndefinedBehavior, value::Serde};
-use protocol::replicated::{Alert, Severity};
+use protocol::{
+    record::ServedPage,
+    replicated::{Alert, Severity},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -46,7 +49,7 @@ pub(super) fn text_within(notice: &Notice, budget: usize) -> String {
     let mut described_count = notice.alerts.len().min(DESCRIBED_MAX);
     let mut named_count = (notice.alerts.len() - described_count).min(NAMED_MAX);
     loop {
-        let text = list_alerts(&notice.alerts, described_count, named_count);
+        let text = list_alerts(notice, described_count, named_count);
         if text.len() <= budget || (described_count <= 1 && named_count == 0) {
             return shorten(&text, budget);
         }
@@ -60,8 +63,11 @@ pub(super) fn text_within(notice: &Notice, budget: usize) -> String {
 }
 
 /// Describes the first alerts, names the next ones, and counts the rest.
-fn list_alerts(alerts: &[Alert], described_count: usize, named_count: usize) -> String {
-    let mut paragraphs: Vec<String> = alerts.iter().take(described_count).map(alert_paragraph).collect();
+fn list_alerts(notice: &Notice, described_count: usize, named_count: usize) -> String {
+    let alerts = &notice.alerts;
+    let page = notice.page.as_ref();
+    let mut paragraphs: Vec<String> =
+        alerts.iter().take(described_count).map(|alert| alert_paragraph(alert, page)).collect();
     if named_count > 0 {
         let lines: Vec<String> = alerts.iter().skip(described_count).take(named_count).map(titles::headline).collect();
         paragraphs.push(lines.join("\n"));
@@ -70,11 +76,21 @@ fn list_alerts(alerts: &[Alert], described_count: usize, named_count: usize) -> 
     if omitted_count > 0 {
         paragraphs.push(format!("And {omitted_count} more. To see all alerts, run: nuthatch alert list"));
     }
-    paragraphs.join("\n\n")
+    let text = paragraphs.join("\n\n");
+    if page.is_some_and(|page| page.needs_sudo) { with_sudo(&text) } else { text }
+}
+
+/// The address of the page that shows an alert's issue: that of its machine, or else the first page.
+pub(super) fn alert_url(alert: &Alert, page: &ServedPage) -> String {
+    let origin = escape_controls(&page.url);
+    match alert.condition.client {
+        Some(client) => format!("{origin}/fleet/{client}"),
+        None => format!("{origin}/fleet"),
+    }
 }
 
 /// Describes one alert in a few lines. Times are in UTC, because the time zone of the reader is unknown.
-fn alert_paragraph(alert: &Alert) -> String {
+fn alert_paragraph(alert: &Alert, page: Option<&ServedPage>) -> String {
     let headline = titles::headline(alert);
     let issue = &alert.condition.issue;
     let since = alert.since;
@@ -83,8 +99,9 @@ fn alert_paragraph(alert: &Alert) -> String {
     let summary = problem.summary();
     let next_step = &problem.next_step;
     let details_hint = if problem.details().is_empty() { "" } else { " For more, run: nuthatch status --verbose" };
+    let link = page.map(|page| format!("\n{}", alert_url(alert, page))).unwrap_or_default();
     match alert.over {
-        None => format!("{headline}\n{summary}\n{next_step}\nStarted at {since} ({reference}).{details_hint}"),
+        None => format!("{headline}\n{summary}\n{next_step}{link}\nStarted at {since} ({reference}).{details_hint}"),
         Some(over) => {
             format!("{headline}\nIt reported: {summary}\nStarted at {since}, resolved at {over} ({reference}).")
         }
@@ -206,6 +223,24 @@ pub fn sample_notice() -> Notice {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_alert_links_to_its_page_and_its_commands_get_sudo_where_root_has_set_that_up() {
+        let mut notice = sample_notice();
+        notice.alerts[0].condition.issue.advice = "Run `nuthatch storage free main`. Details: Or wait.".into();
+        let client = protocol::ids::ClientId([7; 16]);
+        notice.alerts.push(notice.alerts[0].clone());
+        notice.alerts[1].condition.client = Some(client);
+        assert!(!text(&notice).contains("/fleet") && !text(&notice).contains("sudo"));
+
+        for (needs_sudo, sudo_count) in [(false, 0), (true, 4)] {
+            notice.page = Some(ServedPage { url: "https://nas:8600".into(), needs_sudo });
+            let text = text(&notice);
+            let links: Vec<&str> = text.lines().filter(|line| line.starts_with("https:")).collect();
+            assert_eq!(links, ["https://nas:8600/fleet", &format!("https://nas:8600/fleet/{client}")]);
+            assert_eq!(text.matches("sudo nuthatch ").count(), sudo_count, "{text}");
+        }
+    }
 
     #[test]
     fn a_wrong_or_endless_template_is_an_error() {

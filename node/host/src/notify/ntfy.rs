@@ -12,7 +12,7 @@ use super::{
 /// The text by which a stored target is recognized as ntfy's. Earlier releases render it as the body.
 pub const TEMPLATE: &str = "{{ title }}\n\n{{ text }}";
 
-/// Builds the request. A title or priority in the target's own headers or URL takes precedence.
+/// Builds the request. A title, priority or link in the target's own headers or URL takes precedence.
 pub(super) fn request(
     url: &str,
     target_headers: &[(String, String)],
@@ -32,6 +32,11 @@ pub(super) fn request(
             None => "low",
         };
         headers.push(("x-priority".into(), priority.into()));
+    }
+    if let Some((alert, page)) = notice.alerts.first().zip(notice.page.as_ref())
+        && !is_set(&["click"])
+    {
+        headers.push(("x-click".into(), encode_header_value(&message::alert_url(alert, page))));
     }
     let body = if is_set(&["title", "t"]) {
         NTFY.fit_body(notice, |text| Ok(format!("{title}\n\n{text}")))?

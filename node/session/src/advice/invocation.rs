@@ -109,7 +109,8 @@ impl ThisInvocation {
         let needed = self.given_options.iter().filter(|(name, _)| self.passes_on(name, &advised, scope));
         let (head, tail) = words.split_at(words.len() - usize::from(advised.lacks_last_value()));
 
-        let mut line = vec![if self.has_sudo { "sudo nuthatch" } else { "nuthatch" }.to_owned()];
+        let needs_sudo = self.has_sudo || super::reader_needs_sudo();
+        let mut line = vec![if needs_sudo { "sudo nuthatch" } else { "nuthatch" }.to_owned()];
         line.extend(head.iter().map(|word| requote(word)));
         line.extend(needed.map(|(_, typed)| typed.clone()));
         line.extend(tail.iter().map(|word| requote(word)));

@@ -11,7 +11,13 @@ mod sentences;
 #[cfg(unix)]
 mod tests;
 
-use std::{path::Path, sync::OnceLock};
+use std::{
+    path::Path,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 use node_host::os;
 
@@ -26,6 +32,17 @@ const UNIT_DIRECTORIES: [&str; 4] =
     ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
 static INVOCATION: OnceLock<ThisInvocation> = OnceLock::new();
+static READER_NEEDS_SUDO: AtomicBool = AtomicBool::new(false);
+
+/// Adds `sudo` to the commands that this process advises from now on. It is for a service whose admin is root.
+pub fn advise_with_sudo() {
+    READER_NEEDS_SUDO.store(true, Relaxed);
+}
+
+/// Whether [`advise_with_sudo`] was called.
+pub fn reader_needs_sudo() -> bool {
+    READER_NEEDS_SUDO.load(Relaxed)
+}
 
 /// Records the command line of this process. Until then, advice is rendered as it is written.
 ///

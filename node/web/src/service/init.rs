@@ -17,7 +17,7 @@ use node_session::{
 use protocol::{
     crypto::sign::Signer,
     ids::PublicKey,
-    record::{Admin, Payload, Person, Role, Subject},
+    record::{Admin, Payload, Person, Role, ServedPage, Subject},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -242,7 +242,9 @@ impl NewWebService {
         let may_order = self.may_order.unwrap_or(present.is_some_and(|person| person.role == Some(Role::Operator)));
         let role = Some(if may_order { Role::Operator } else { Role::Viewer });
         let expires = session.env().clock.now().plus_secs(ROLE_SECS);
-        let person = Person { key, name, role, expires, more: Default::default() };
+        let needs_sudo = self.directory == Path::new(SYSTEM_DIRECTORY);
+        let page = ServedPage { url: self.settings.url.to_string(), needs_sudo };
+        let person = Person { key, name, role, expires, more: Default::default() }.with_page(&page);
         session.operator.submit(vec![Payload::Person(person.clone())]).await?;
         Ok(person)
     }

@@ -109,6 +109,12 @@ impl AgentScheduler {
                 Err(_) => return,
             }
         };
+        let has_restore_dir = self.restore_dir.is_some();
+        if state::HAS_RESTORE_DIR.load(&*self.env.disk).unwrap_or(false) != has_restore_dir
+            && let Err(failure) = state::HAS_RESTORE_DIR.save(&self.env, has_restore_dir).await
+        {
+            tracing::warn!(%failure, "cannot record whether ordered restores are allowed");
+        }
         // An order without an answer was running when the last agent ended, and must not run twice.
         let run = Run { at: self.env.clock.now(), failed: Some(Cause::INTERRUPTED), ..Run::default() };
         self.update_run_log(|log| {
