@@ -129,11 +129,17 @@ pub fn find(facts: &SafeguardFacts<'_>) -> Vec<MissingSafeguard> {
         );
         add(ClusterSafeguard::AlertTarget, step);
     }
-    if let Some(names) = machines_that(|client| client.last_passed_check().is_none()) {
+    if let Some(names) = machines_that(awaits_check) {
         let step = format!("No check has proved yet that {names} can be restored. One follows the first backup.");
         add(ClusterSafeguard::Check, step);
     }
     missing
+}
+
+/// Whether a machine has passed no check. A rebuild loses the checks, so they are unknown until it has come back.
+pub fn awaits_check(client: &ClientStatus) -> bool {
+    let is_awaited = client.health().is_some_and(|health| health.is_awaited_since_rebuild());
+    client.last_passed_check().is_none() && !is_awaited
 }
 
 fn lacks_kit(client: &ClientStatus) -> bool {

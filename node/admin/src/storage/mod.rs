@@ -20,7 +20,7 @@ use node_session::{
     terminal::output::CommandOutput,
 };
 
-pub use self::free::check_roster_needs_no_trash;
+pub use self::free::{check_roster_needs_no_trash, preview::FreeSpacePreview};
 
 /// Add, check, copy and prune object storage.
 #[derive(Debug, Subcommand)]

@@ -2,6 +2,7 @@
 
 use node_host::human;
 use protocol::{
+    ids::RepositoryId,
     record::{Storage, StorageFlag},
     replicated::Usage,
     wire::{DomainPruning, PruningStatus, StoragePruning},
@@ -109,6 +110,17 @@ pub fn status_json(status: &PruningStatus) -> PruningJson {
     }
 }
 
+/// Whether a storage can never be pruned.
+pub fn is_archive(storages: &[Storage], repository: RepositoryId) -> bool {
+    storages.iter().any(|storage| storage.repository == repository && storage.has_flag(StorageFlag::Archive))
+}
+
+/// Whether snapshots expire in a storage, and only the lack of weekly prunes keeps their space in use.
+pub fn lacks_schedule(status: &PruningStatus, storage: &StoragePruning, storages: &[Storage]) -> bool {
+    let is_off = storage.schedule.is_none() && !storage.domains.is_empty();
+    is_off && status.has_retention && !is_archive(storages, storage.repository)
+}
+
 /// Describes retention and pruning in whole lines of text. `storages` identifies the archives, which cannot be pruned.
 pub fn status_text(status: &PruningStatus, storages: &[Storage]) -> String {
     let mut lines = Vec::new();
@@ -118,12 +130,11 @@ pub fn status_text(status: &PruningStatus, storages: &[Storage]) -> String {
             command!("nuthatch policy set cluster --preset retention").as_written().line()
         ));
     }
-    for StoragePruning { repository, name, schedule, domains, .. } in &status.storages {
-        let is_archive =
-            storages.iter().any(|storage| storage.repository == *repository && storage.has_flag(StorageFlag::Archive));
-        if status.has_retention && is_archive {
+    for storage in &status.storages {
+        let StoragePruning { name, domains, .. } = storage;
+        if status.has_retention && is_archive(storages, storage.repository) {
             lines.push(format!("{name:?} is an archive storage, which is never pruned, so no space is freed."));
-        } else if status.has_retention && schedule.is_none() && !domains.is_empty() {
+        } else if lacks_schedule(status, storage, storages) {
             lines.push(format!(
                 "Scheduled pruning is off for {name:?}, so no space is freed. To turn it on, run {}.",
                 control::advice::Cure::EnablePrunes(name)

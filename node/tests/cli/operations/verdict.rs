@@ -8,6 +8,7 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::{
+    emergencies::recovery_kits,
     operations::metrics::{scrape, serve_metrics},
     restore::my_backups::{SOCKET, start_agent, user_command},
     support::{
@@ -163,6 +164,8 @@ impl Screens {
         let mut fleet = Fleet::ready().with_source(&["schedule=manual", "keep_last=9"]);
         serve_metrics(&mut fleet);
         fleet.enroll("c", &fleet.token(&[])).well();
+        // The fleet page calls no machine protected whose keys nobody has saved.
+        recovery_kits::keep(&fleet, "c", "kit");
         fleet.install_hook("notify-send", &format!("echo \"$@\" >{:?}", fleet.path("notified")));
         let agent = start_agent(&fleet, SOCKET);
         let my_backups = Web::start_my_backups(user_command(&fleet, &["web", "--json"]));

@@ -37,7 +37,7 @@ use self::{
     cluster::{alert_targets, health},
     machine::{holds, lockout, order_restore, recovery, runs, snapshots},
     policies::{editor, simple_form},
-    storage::{new_copy, sheet},
+    storage::{copies, freeing, new_copy, sheet},
 };
 pub use self::{overview::fleet_html, sample::SampleHistory};
 use super::error::PageError;
@@ -100,6 +100,9 @@ impl FleetState {
         let session = OperatorSession::open(home).await?;
         let cluster_name = session.home.admin_key_and_cluster()?.1.name;
         let is_household = is_service && crate::service::is_household(home);
+        if is_service && home == Path::new(crate::service::SYSTEM_DIRECTORY) {
+            node_session::advice::advise_with_sudo();
+        }
         let fleet = Self { is_service, is_household, ..Self::new(session, cluster_name, home) };
         // The service must also start during an outage, so each request repeats this check.
         if is_service
@@ -187,6 +190,8 @@ pub(super) fn router(fleet: Arc<FleetState>) -> Router {
         .route("/storage/copy", get(new_copy::show).merge(post(new_copy::submit)))
         .route("/storage/sheet", get(sheet::show).merge(post(sheet::confirm)))
         .route("/storage/measure", post(storage::measure))
+        .route("/storage/free", get(freeing::show).merge(post(freeing::submit)))
+        .route("/storage/update", post(copies::update))
         .route("/orchestrators", get(cluster::orchestrators))
         .route("/alerts", get(cluster::alerts))
         .route("/alerts/targets", get(alert_targets::show).merge(post(alert_targets::submit)))

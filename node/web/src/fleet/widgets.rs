@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use askama::Template;
-use control::{cluster_health::ClusterIssue, problem::ProblemText};
+use control::{advice::sentences::with_sudo, cluster_health::ClusterIssue, problem::ProblemText};
 use node_host::{human, text};
-use protocol::{replicated::Severity, time::UnixMillis};
+use protocol::{replicated::Severity, system::System, time::UnixMillis, wire::Health};
 
 use crate::page::MessageHtml;
 
@@ -22,6 +22,17 @@ pub(super) fn with_query(path: &str, parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
     if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
+}
+
+/// Whether a command for this machine needs `sudo`. A page that root has set up has its machines enrolled by root.
+pub(super) fn machine_needs_sudo(health: &Health) -> bool {
+    let system = health.report.as_ref().and_then(|(_, report)| report.system());
+    node_session::advice::reader_needs_sudo() && system != Some(System::Windows)
+}
+
+/// Adapts advice whose commands are for a machine. `MessageHtml` adapts only those for the server.
+pub(super) fn machine_advice(advice: &str, needs_sudo: bool) -> String {
+    if needs_sudo { with_sudo(advice) } else { advice.to_owned() }
 }
 
 /// The stylesheet's class for a severity.
@@ -83,12 +94,14 @@ impl RelativeTime {
 /// A health issue and its next step, with the other possibilities folded.
 #[derive(Template)]
 #[template(path = "fleet/issue.html")]
-pub(super) struct IssueView {
+pub(crate) struct IssueView {
     tone: &'static str,
     headline: MessageHtml,
     cause: Option<MessageHtml>,
     next_step: Option<MessageHtml>,
     details: Option<MessageHtml>,
+    /// The address and the label of the page that solves it.
+    link: Option<(String, &'static str)>,
 }
 
 impl IssueView {
@@ -105,7 +118,12 @@ impl IssueView {
             cause: part(&problem.cause),
             next_step: part(&problem.next_step),
             details: part(&problem.details()),
+            link: None,
         }
+    }
+
+    pub(super) fn with_link(self, link: Option<(String, &'static str)>) -> Self {
+        Self { link, ..self }
     }
 }
 

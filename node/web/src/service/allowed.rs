@@ -18,6 +18,7 @@ const ALLOWED_PAGES: &[&str] = &[
     "/fleet/{client}/snapshots",
     "/storage",
     "/storage/copy",
+    "/storage/free",
     "/orchestrators",
     "/alerts",
     "/alerts/targets",
@@ -46,6 +47,9 @@ const ALLOWED_FORMS: &[(&str, AllowedUses)] = &[
     ("/storage/copy", AllowedUses::Only("kind", &["bucket"])),
     ("/storage/copy", AllowedUses::Only("action", &["command"])),
     ("/storage/measure", AllowedUses::All),
+    ("/storage/update", AllowedUses::All),
+    // These prunes end no grace period and empty no trash.
+    ("/storage/free", AllowedUses::Only("action", &["measure", "prune", "enable"])),
     ("/alerts/targets", AllowedUses::All),
     ("/alerts/test", AllowedUses::All),
     ("/alerts/remove", AllowedUses::All),
@@ -181,6 +185,7 @@ mod tests {
         for (path, body) in [
             ("/fleet/a/snapshots", "action=forget_now"),
             ("/fleet/a", "action=diagnose"),
+            ("/storage/free", "action=purge"),
             ("/fleet/a/snapshots/more", "action=pin"),
             ("/storage/copy", "kind=disk&action=add"),
             ("/storage/copy", "kind=bucket&kind=disk"),

@@ -2,6 +2,7 @@
 
 mod account;
 mod plan;
+pub(super) mod preview;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,8 @@ use super::{copy, prune, usage};
 
 /// The share of unused data that stays. Freeing the last of it would copy nearly every pack.
 const MAX_UNUSED_PERCENT: u8 = 2;
+const PRUNE_OPTIONS: PruneOptions =
+    PruneOptions { now: true, irreversible: false, ignore_unknown: false, max_unused: MAX_UNUSED_PERCENT };
 /// The limit on prune runs. On a full disk, each can repack only into the space that those before it have freed.
 pub(super) const PRUNE_RUNS_MAX: usize = 50;
 /// Unfinished backups are named if they hold one part in this many of the space that snapshots need.
@@ -116,24 +119,15 @@ async fn free_space(
     if storage.has_flag(StorageFlag::Archive) {
         return Err(CliError::invalid("a storage with --allow-archive cannot be pruned, so no space can be freed"));
     }
-    let options = PruneOptions {
-        now: true,
-        irreversible: args.irreversible,
-        ignore_unknown: false,
-        max_unused: MAX_UNUSED_PERCENT,
-    };
+    let options = PruneOptions { irreversible: args.irreversible, ..PRUNE_OPTIONS };
 
     let stops_at_damage = trash.is_some() && !args.irreversible;
     let mut measured = measure_safely(session, storage.repository, options, stops_at_damage, output).await?;
     let mut in_trash = trash_contents(trash.as_ref()).await?;
-    let mut plan = FreeSpacePlan::new(&measured, &in_trash, args.need);
-    let SnapshotSurvey { purges, spared, partial_snapshots, largest } =
-        survey::survey_snapshots(session, storage.repository, plan.includes(FreeingStep::Purge)).await?;
+    let (plan, survey) = plan_and_survey(session, &measured, &in_trash, args.need).await?;
+    let SnapshotSurvey { purges, spared, partial_snapshots, largest } = survey;
     for note in &spared {
         output.note(note);
-    }
-    if purges.is_empty() {
-        plan = plan.without_purge(&measured, args.need);
     }
     let steps = plan.describe_steps(trash.is_some(), &purges);
 
@@ -178,6 +172,21 @@ async fn free_space(
         output.note(TRASH_ELSEWHERE_NOTE);
     }
     Ok(if report.ok { CommandExit::Success } else { CommandExit::Failed })
+}
+
+/// Plans the steps from a measurement, and finds the snapshots that they would purge.
+async fn plan_and_survey(
+    session: &OperatorSession,
+    measured: &StoragePruning,
+    in_trash: &TrashContents,
+    bytes_needed: Option<u64>,
+) -> Result<(FreeSpacePlan, SnapshotSurvey), CliError> {
+    let mut plan = FreeSpacePlan::new(measured, in_trash, bytes_needed);
+    let survey = survey::survey_snapshots(session, measured.repository, plan.includes(FreeingStep::Purge)).await?;
+    if survey.purges.is_empty() {
+        plan = plan.without_purge(measured, bytes_needed);
+    }
+    Ok((plan, survey))
 }
 
 fn has_freed_enough(bytes_freed: u64, need: Option<u64>, is_full: bool, trash_remains: bool) -> bool {

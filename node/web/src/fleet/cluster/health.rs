@@ -5,18 +5,23 @@ use std::{sync::Arc, time::Duration};
 use actors_operator::ClusterSurvey;
 use axum::http::StatusCode;
 use control::cluster_health::{ClusterIssue, ClusterIssues};
-use node_admin::cluster::status;
+use node_admin::{cluster::status, storage::check_roster_needs_no_trash};
 use node_session::home::sheet::ClusterSheet;
 use protocol::{
+    ids::RepositoryId,
+    record::Storage,
     replicated::{HealthIssue, IssueKind, Severity},
-    wire::{NodeStatus, StorageHealth},
+    wire::{GetCopies, NodeStatus, StorageCopies, StorageHealth},
 };
 use tokio::{
     sync::{Mutex, watch},
     time::{Instant, timeout},
 };
 
-use crate::fleet::{FleetState, widgets::IssueView, with_page_timeout};
+use crate::{
+    fleet::{FleetState, storage::freeing, widgets::IssueView, with_page_timeout},
+    page::PageContext,
+};
 
 /// The checks send requests to every storage, so all pages share a result for this long.
 const FRESH_FOR: Duration = Duration::from_secs(5);
@@ -34,6 +39,10 @@ pub(crate) struct ClusterHealth {
     pub(crate) has_alert_target: Option<bool>,
     /// Whether this directory has the root key, and no current sheet is confirmed.
     pub(crate) lacks_sheet: bool,
+    pub(crate) copies: Vec<StorageCopies>,
+    pub(crate) records: Vec<Storage>,
+    /// Whether an orchestrator reports a deletion that may have to be undone.
+    pub(crate) has_wrongful_deletion: bool,
 }
 
 #[derive(Default)]
@@ -42,21 +51,48 @@ pub(crate) struct HealthCache {
     check_lock: Arc<Mutex<()>>,
 }
 
-/// The problems and warnings, the most severe first, without those that only follow from another.
-pub(crate) fn serious_issues(cluster_issues: &ClusterIssues) -> Vec<IssueView> {
+pub(crate) fn serious_issues(cluster_issues: &ClusterIssues) -> impl Iterator<Item = &ClusterIssue> {
     let serious = cluster_issues.problems().chain(cluster_issues.warnings());
-    serious.filter(|issue| !cluster_issues.is_consequence(issue)).map(IssueView::of).collect()
+    serious.filter(|issue| !cluster_issues.is_consequence(issue))
 }
 
 impl ClusterHealth {
+    /// The problems and warnings, the most severe first, without those that only follow from another.
+    pub(crate) fn serious_issues(&self, page: &PageContext) -> Vec<IssueView> {
+        serious_issues(&self.cluster_issues).map(|issue| self.issue_view(page, issue)).collect()
+    }
+
+    /// An issue, with a button if a storage lacks space.
+    pub(crate) fn issue_view(&self, page: &PageContext, issue: &ClusterIssue) -> IssueView {
+        let storage = self.storages.iter().find(|storage| storage.name == issue.about);
+        let link = storage.and_then(|storage| freeing::link(page, &issue.kind, Some(storage.repository)));
+        IssueView::of(issue).with_link(link)
+    }
+
+    pub(crate) fn storage(&self, repository: RepositoryId) -> Option<&StorageHealth> {
+        self.storages.iter().find(|storage| storage.repository == repository)
+    }
+
     /// Runs the health checks. A failure to run them becomes a critical issue, unless the key lacks the permission.
     pub(crate) async fn check(fleet: &FleetState) -> Self {
         match super::run_health_checks(fleet).await {
-            Ok((ClusterSurvey { roster, issues: cluster_issues, .. }, _)) => {
+            Ok((ClusterSurvey { roster, issues: cluster_issues, .. }, records)) => {
                 let statuses = roster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
                 let has_alert_target = statuses.filter_map(NodeStatus::has_alert_target).max();
                 let lacks_sheet = with_page_timeout(ClusterSheet::is_missing(&fleet.session)).await.unwrap_or(false);
-                Self { cluster_issues, storages: status::storage_health(&roster), has_alert_target, lacks_sheet }
+                let mut copies = Vec::new();
+                if cluster_issues.can_commit() {
+                    copies = with_page_timeout(fleet.session.operator.call(GetCopies {})).await.unwrap_or_default();
+                }
+                Self {
+                    cluster_issues,
+                    storages: status::storage_health(&roster),
+                    has_alert_target,
+                    lacks_sheet,
+                    copies,
+                    records,
+                    has_wrongful_deletion: check_roster_needs_no_trash(&roster, false).is_err(),
+                }
             }
             // An owner sees only one machine, whose own issues include those of its storage.
             Err(error) if error.status == StatusCode::FORBIDDEN => Self::default(),

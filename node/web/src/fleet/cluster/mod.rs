@@ -69,8 +69,8 @@ struct HealthFragment {
 }
 
 /// The cluster's health issues. During an outage, the fleet page loads them separately.
-pub(super) async fn health(State(fleet): SharedFleet) -> Result<Response, PageError> {
-    let issues = serious_issues(&ClusterHealth::check(&fleet).await.cluster_issues);
+pub(super) async fn health(State(fleet): SharedFleet, page: PageContext) -> Result<Response, PageError> {
+    let issues = ClusterHealth::check(&fleet).await.serious_issues(&page);
     if issues.is_empty() { Ok(StatusCode::NO_CONTENT.into_response()) } else { render(&HealthFragment { issues }) }
 }
 
@@ -127,7 +127,7 @@ pub(super) async fn orchestrators(State(fleet): SharedFleet, page: PageContext) 
     let machines = with_timeout(CONNECTION_TIMEOUT, Box::pin(fleet.session.operator.clients_with_connections())).await;
     let connected = machines.map(|all_clients| all_clients.iter().filter(|client| client.connected).count() as u64);
     render(&OrchestratorsPage {
-        issues: serious_issues(cluster_issues),
+        issues: serious_issues(cluster_issues).map(IssueView::of).collect(),
         has_quorum: cluster_issues.can_commit(),
         online: voters.intersection(&roster.answering()).count(),
         voters: voters.len(),
@@ -189,13 +189,15 @@ struct AlertRow {
 
 /// The health issues to show while there are no alerts. Alerts need a target and a grace period, so their absence must
 /// not look like good news.
-async fn current_issues(fleet: &Arc<FleetState>) -> Result<Vec<IssueView>, PageError> {
+async fn current_issues(fleet: &Arc<FleetState>, page: &PageContext) -> Result<Vec<IssueView>, PageError> {
     let clients = with_page_timeout(fleet.session.operator.clients()).await?;
-    let mut current = fleet.health().await.map(|cluster| serious_issues(&cluster.cluster_issues)).unwrap_or_default();
+    let mut current = fleet.health().await.map(|cluster| cluster.serious_issues(page)).unwrap_or_default();
     let unhealthy = clients.iter().filter(|client| JudgedMachine::new(client).verdict.needs_attention()).count() as u64;
     if unhealthy > 0 {
-        let text = format!("The fleet page shows {} with a health issue.", human::counted(unhealthy, "machine"));
-        current.push(IssueView::new(Severity::Warning, &text, ""));
+        let verb = if unhealthy == 1 { "needs" } else { "need" };
+        let text = format!("{} {verb} attention.", human::counted(unhealthy, "machine"));
+        let link = (format!("{}/fleet?show=attention", page.base), "Show the machines");
+        current.push(IssueView::new(Severity::Warning, &text, "").with_link(Some(link)));
     }
     Ok(current)
 }
@@ -231,7 +233,7 @@ pub(super) async fn alerts(
         let all = with_page_timeout(fleet.session.operator.alert_targets()).await?;
         targets = Some(all.iter().map(AlertTargetRow::new).collect());
     }
-    let issues = if all.is_empty() { current_issues(&fleet).await? } else { Vec::new() };
+    let issues = if all.is_empty() { current_issues(&fleet, &page).await? } else { Vec::new() };
     render(&AlertsPage { alerts, targets, issues, pager, command: page.operator_command("alert list"), page })
 }
 

@@ -38,8 +38,8 @@ use node_session::{
 };
 use protocol::{
     record::{Order, Selector},
-    replicated::SnapshotRecord,
-    wire::{ClientStatus, OrderStatus},
+    replicated::{HealthIssue, SnapshotRecord},
+    wire::{ClientStatus, Health, OrderStatus},
 };
 
 use self::{
@@ -52,7 +52,8 @@ use self::{
 use super::{
     FleetState, SharedFleet,
     policies::simple_settings::JobSettingsSummary,
-    widgets::{IssueView, RelativeTime, StatusBadge, safe_text, to_label},
+    storage::freeing,
+    widgets::{IssueView, RelativeTime, StatusBadge, machine_advice, machine_needs_sudo, safe_text, to_label},
     with_page_timeout, with_timeout,
 };
 use crate::{
@@ -102,6 +103,8 @@ struct MachinePage {
     /// Whether the machine is late, or waits for a replacement.
     may_be_lost: bool,
     is_revoked: bool,
+    /// Whether it has not come back since a rebuild, so that nothing would carry an order out.
+    is_not_back: bool,
     is_paused: bool,
     /// The seconds between two updates of the page.
     refresh_secs: usize,
@@ -257,6 +260,15 @@ fn detail_rows(
     rows.into_iter().filter_map(|(name, value)| Some((name, safe_text(&value?)))).collect()
 }
 
+fn issue_views(page: &PageContext, health: &Health) -> Vec<IssueView> {
+    let needs_sudo = machine_needs_sudo(health);
+    let view = |issue: &HealthIssue| {
+        let advice = machine_advice(&issue.advice, needs_sudo);
+        IssueView::new(issue.severity, &issue.text, &advice).with_link(freeing::link(page, &issue.kind, None))
+    };
+    health.issues.iter().map(view).collect()
+}
+
 /// Returns all clients, and whether it is known which of them are connected.
 async fn list_clients(fleet: &FleetState) -> Result<(Vec<ClientStatus>, bool), PageError> {
     let operator = &fleet.session.operator;
@@ -333,16 +345,12 @@ pub(super) async fn show(
     };
     render(&MachinePage {
         facts: machine.facts(now),
+        is_not_back: machine.health.is_awaited_since_rebuild(),
         may_be_lost: machine.verdict.grade == HealthGrade::Late || (client.revoked && !client.is_permanently_revoked()),
         is_revoked: client.revoked,
         is_paused: machine.is_paused(now),
         refresh_secs: refresh_secs(is_busy, all_clients.len()),
-        issues: machine
-            .health
-            .issues
-            .iter()
-            .map(|issue| IssueView::new(issue.severity, &issue.text, &issue.advice))
-            .collect(),
+        issues: issue_views(&page, &machine.health),
         jobs: job_cards(JobRow::of_health(&machine.health, now), settings),
         is_report_lost: activity::is_report_lost(&machine.health),
         details: detail_rows(&machine, domain, knows_connection),

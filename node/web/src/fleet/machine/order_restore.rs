@@ -16,6 +16,8 @@ use protocol::{
     codec::blob::Blob,
     path::{OsStr, OsStrExt as _, StoredPath},
     record::RestoreSource,
+    replicated::Cause,
+    wire::Health,
 };
 use serde::Deserialize;
 
@@ -25,10 +27,10 @@ use crate::{
     error::PageError,
     fleet::{
         FleetState, SharedFleet,
-        widgets::{RelativeTime, with_query},
+        widgets::{RelativeTime, machine_advice, machine_needs_sudo, with_query},
         with_page_timeout,
     },
-    page::{PageContext, render},
+    page::{MessageHtml, PageContext, render},
     restore::decode_path,
 };
 
@@ -43,8 +45,12 @@ struct OrderRestorePage {
     has_snapshots: bool,
     is_absent_server: bool,
     may_order: bool,
+    /// The step that would make the machine carry an order out, if it would refuse one now.
+    obstacle: Option<MessageHtml>,
     /// The command that restores the whole snapshot on the machine itself.
     command: CommandLine,
+    needs_sudo: bool,
+    is_not_back: bool,
     error: Option<PageError>,
 }
 
@@ -63,6 +69,19 @@ pub(crate) struct OrderRestoreForm {
 /// shared and a restore writes files on the machine: it must be a household's, and be unlocked.
 fn may_order_restore(page: &PageContext) -> bool {
     if page.is_service() { page.is_household() && page.offers_changes() } else { page.may_order() }
+}
+
+/// Completes the sentence "To order a restore from here," for a machine that has not said that it would obey.
+fn obstacle(health: &Health) -> Option<&'static str> {
+    let Some((_, report)) = &health.report else { return Some("wait until the machine has reported.") };
+    Some(match report.restore_order_refusal() {
+        Some(None) => return None,
+        Some(Some(Cause::NOT_SELF_TESTED)) => "run `nuthatch self-test` on the machine.",
+        Some(Some(_)) => {
+            "set `restore_dir` under `[client]` in the machine's `client.toml`, and restart Nuthatch there."
+        }
+        None => "upgrade Nuthatch on the machine.",
+    })
 }
 
 impl OrderRestoreForm {
@@ -90,12 +109,17 @@ impl OrderRestorePage {
             return Err(PageError::not_found("this machine has no such snapshot"));
         }
         let address = snapshot.map_or_else(|| "latest".into(), |snapshot| snapshot.id.short());
+        let health = machine.client.health().unwrap_or_default();
+        let needs_sudo = machine_needs_sudo(&health);
         Ok(Self {
             taken: snapshot.map(|snapshot| RelativeTime::new(snapshot.taken_at(), fleet.now())),
             has_snapshots: !snapshots.is_empty(),
             is_absent_server: machine.is_absent_server(fleet).await,
             may_order: may_order_restore(&page) && !machine.client.revoked,
-            command: CommandLine::new("restore").arg(address).arg("restored"),
+            obstacle: obstacle(&health).map(|step| MessageHtml::new(&machine_advice(step, needs_sudo))),
+            needs_sudo,
+            is_not_back: health.is_awaited_since_rebuild(),
+            command: CommandLine::new("restore").with_sudo(needs_sudo).arg(address).arg("restored"),
             error: None,
             form,
             page,

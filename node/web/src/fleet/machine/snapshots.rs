@@ -101,6 +101,13 @@ impl SnapshotTableRow {
     }
 }
 
+impl SnapshotsPage {
+    /// Whether the table has a snapshot that is pinned, or one that is not.
+    fn has_row(&self, is_pinned: bool) -> bool {
+        self.rows.iter().any(|row| row.is_pinned == is_pinned)
+    }
+}
+
 fn snapshot_command(page: &PageContext, machine: &ChosenMachine, verb: &str, ids: &[impl AsRef<str>]) -> CommandLine {
     let start = page.operator_command(&format!("snapshot {verb}")).option("--client", &machine.command_arg);
     ids.iter().fold(start, |line, id| line.arg(id.as_ref()))

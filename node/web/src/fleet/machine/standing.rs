@@ -8,6 +8,7 @@ use node_admin::client::summary;
 use node_host::human;
 use node_session::render::{activity, check};
 use protocol::{
+    replicated::IssueKind,
     time::UnixMillis,
     wire::{ClientStatus, Health},
 };
@@ -22,6 +23,27 @@ pub(crate) struct JudgedMachine<'a> {
     pub(crate) client: &'a ClientStatus,
     pub(crate) health: Health,
     pub(crate) verdict: MachineVerdict,
+    pub(crate) gap: Option<ProtectionGap>,
+}
+
+/// The reason why the pages do not call a machine protected, although it has a good snapshot and no critical issue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProtectionGap {
+    /// It has not come back since a rebuild, and may be lost.
+    NotBack,
+    /// It has neither a saved kit nor a recovery key, so its backups would be lost with it.
+    KeysUnsaved,
+}
+
+impl ProtectionGap {
+    fn of(client: &ClientStatus, health: &Health) -> Option<Self> {
+        if health.is_awaited_since_rebuild() {
+            return Some(Self::NotBack);
+        }
+        let lacks_kit = health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit);
+        let has_other_key = client.custody().is_some_and(|custody| custody.escrow.is_some());
+        (lacks_kit && !has_other_key).then_some(Self::KeysUnsaved)
+    }
 }
 
 /// The facts about a machine that the fleet's table and the machine's page both show.
@@ -55,7 +77,13 @@ impl<'a> JudgedMachine<'a> {
     pub(crate) fn new(client: &'a ClientStatus) -> Self {
         let health =
             client.health().unwrap_or_else(|| Health { tags: summary::effective_tags(client), ..Health::default() });
-        Self { client, health, verdict: MachineVerdict::of_client(client) }
+        let mut verdict = MachineVerdict::of_client(client);
+        let gap = ProtectionGap::of(client, &health).filter(|_| verdict.is_protected);
+        if gap.is_some() {
+            verdict.is_protected = false;
+            verdict.grade = HealthGrade::Warning;
+        }
+        Self { client, health, verdict, gap }
     }
 
     pub(crate) fn is_paused(&self, now: UnixMillis) -> bool {
@@ -65,6 +93,8 @@ impl<'a> JudgedMachine<'a> {
     fn badge(&self) -> StatusBadge {
         let verdict = &self.verdict;
         let word = match verdict.grade {
+            _ if self.gap == Some(ProtectionGap::NotBack) => "not back",
+            _ if self.gap == Some(ProtectionGap::KeysUnsaved) && verdict.issues.is_empty() => "no recovery kit",
             HealthGrade::New => "no backup yet",
             HealthGrade::Good if verdict.is_manual => "not scheduled",
             HealthGrade::Good => "protected",
@@ -131,24 +161,25 @@ impl<'a> JudgedMachine<'a> {
 
 /// The sentence at the top of the fleet page, and its tone. `cluster_issues` is `None` during their check.
 pub(crate) fn fleet_headline(
-    coverage: Option<FleetCoverage>,
+    machines: &[JudgedMachine<'_>],
     cluster_issues: Option<&ClusterIssues>,
 ) -> (String, &'static str) {
+    let coverage = FleetCoverage::count(machines.iter().map(|machine| machine.verdict.clone()));
     let tone = cluster_issues.unwrap_or(&ClusterIssues::default()).tone(coverage).name();
     // The machines alone would give good news that the cluster's state may contradict.
     let is_good_news = coverage.is_some_and(|coverage| coverage.total > 0 && coverage.protected == coverage.total);
     match cluster_issues {
-        None if is_good_news => ("Checking the cluster…".into(), "neutral"),
+        None if is_good_news => ("Checking…".into(), "neutral"),
         Some(cluster_issues) if is_good_news && cluster_issues.problems().next().is_some() => {
-            ("The cluster has a serious problem".into(), tone)
+            ("The backups have a serious problem".into(), tone)
         }
-        _ => (coverage_sentence(coverage), tone),
+        _ => (coverage_sentence(coverage, machines), tone),
     }
 }
 
 /// Says how many machines are protected, followed by a clause for each group that is late, has a problem or is not
 /// scheduled. `coverage` is `None` if the orchestrators are too old to report health.
-fn coverage_sentence(coverage: Option<FleetCoverage>) -> String {
+fn coverage_sentence(coverage: Option<FleetCoverage>, machines: &[JudgedMachine<'_>]) -> String {
     let Some(FleetCoverage { protected, total, with_issues, critical, late, manual, .. }) = coverage else {
         return "Upgrade the orchestrators to see the health of the machines".into();
     };
@@ -166,10 +197,15 @@ fn coverage_sentence(coverage: Option<FleetCoverage>) -> String {
             format!("{} of {} {verb} protected", human::count(protected), human::counted(total, "machine"))
         }
     };
+    let count_of = |gap| machines.iter().filter(|machine| machine.gap == Some(gap)).count() as u64;
+    let not_back = count_of(ProtectionGap::NotBack);
+    let unsaved = count_of(ProtectionGap::KeysUnsaved);
     let mut groups = vec![
         (late, "is late", "are late"),
         (critical - late, "has a serious problem", "have serious problems"),
-        (total - protected - critical, "has no backup yet", "have no backup yet"),
+        (not_back, "has not come back", "have not come back"),
+        (unsaved, "has no recovery kit", "have no recovery kit"),
+        (total - protected - critical - not_back - unsaved, "has no backup yet", "have no backup yet"),
         (manual, "is not scheduled", "are not scheduled"),
     ];
     if protected == total {

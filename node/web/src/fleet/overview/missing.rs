@@ -2,9 +2,10 @@
 
 use control::health::verdict::HealthGrade;
 use node_admin::missing::{self, ClusterSafeguard, SafeguardFacts};
+use node_session::storage::pruning::lacks_schedule;
 use protocol::{
     replicated::IssueKind,
-    wire::{ClientStatus, StorageHealth},
+    wire::{ClientStatus, PruningStatus, StorageHealth},
 };
 
 use crate::{
@@ -15,8 +16,8 @@ use crate::{
             actions::{MachineAction, name_in_commands},
             standing::JudgedMachine,
         },
-        storage::sheet,
-        widgets::{safe_text, with_query},
+        storage::{freeing, sheet},
+        widgets::{machine_advice, machine_needs_sudo, safe_text, with_query},
     },
     page::{MessageHtml, PageContext},
 };
@@ -33,10 +34,29 @@ pub(super) struct SafeguardRow {
     pub(super) step: MessageHtml,
     /// The address and the label of each page that adds it.
     pub(super) links: Vec<(String, String)>,
-    /// The id and the name of each machine that a button orders to check its backup.
-    pub(super) checks: Vec<(String, String)>,
+    pub(super) buttons: Vec<SafeguardButton>,
     /// The commands, if the role of this page cannot act.
     pub(super) commands: Vec<CommandLine>,
+}
+
+/// A form with one button.
+pub(super) struct SafeguardButton {
+    /// The path to which it is sent, after the prefix.
+    pub(super) path: String,
+    pub(super) action: &'static str,
+    pub(super) label: String,
+}
+
+/// Lists the storages that only grow, because their weekly prunes are off.
+pub(super) fn find_unpruned(
+    page: &PageContext,
+    clients: &[ClientStatus],
+    cluster: &ClusterHealth,
+    pruning: &PruningStatus,
+) -> Vec<SafeguardRow> {
+    let unpruned = pruning.storages.iter().filter(|storage| lacks_schedule(pruning, storage, &cluster.records));
+    let storages = unpruned.filter_map(|storage| cluster.storage(storage.repository));
+    storages.map(|storage| SafeguardRow::of_pruning(page, cluster, storage, clients)).collect()
 }
 
 /// Lists what is missing. `cluster` is `None` while it is being checked.
@@ -57,7 +77,12 @@ pub(super) fn find(
     for missing_safeguard in missing::find(&facts) {
         let mut row = SafeguardRow::new(&missing_safeguard);
         match missing_safeguard.safeguard {
-            ClusterSafeguard::Kit => row.add_kit_link(page, machines),
+            ClusterSafeguard::Kit => {
+                let mut unsaved = machines.iter().filter(|machine| lacks_kit(machine));
+                let needs_sudo = unsaved.all(|machine| machine_needs_sudo(&machine.health));
+                row.step = MessageHtml::new(&machine_advice(&missing_safeguard.step, needs_sudo));
+                row.add_kit_link(page, machines);
+            }
             // The service has no root key to print.
             ClusterSafeguard::Sheet if page.is_service() => {
                 row.step = MessageHtml::new(SHEET_STEP_OF_SERVICE);
@@ -82,13 +107,37 @@ impl SafeguardRow {
             ClusterSafeguard::Copy => "If the storage is lost, so are its backups.",
             ClusterSafeguard::AlertTarget => "Nobody hears of a backup that fails or is late.",
         };
-        Self {
-            name: missing_safeguard.safeguard.name(),
-            step: MessageHtml::new(step),
-            links: Vec::new(),
-            checks: Vec::new(),
-            commands: Vec::new(),
+        Self::without_buttons(missing_safeguard.safeguard.name(), step)
+    }
+
+    fn without_buttons(name: &'static str, step: &str) -> Self {
+        Self { name, step: MessageHtml::new(step), links: Vec::new(), buttons: Vec::new(), commands: Vec::new() }
+    }
+
+    /// The row of a storage whose weekly prunes are off.
+    fn of_pruning(
+        page: &PageContext,
+        cluster: &ClusterHealth,
+        storage: &StorageHealth,
+        clients: &[ClientStatus],
+    ) -> Self {
+        let name = safe_text(&storage.name).replace('`', "'");
+        let mut step = format!("Pruning is off, so the storage {name} only grows.");
+        let obstacle = freeing::prune_obstacle(cluster, storage, false, clients);
+        if let Some(obstacle) = obstacle {
+            step += &format!(" {}", obstacle.sentence());
+        } else {
+            step += " First pin the snapshots that must never expire.";
         }
+
+        let mut row = Self::without_buttons("weekly pruning", &step);
+        if obstacle.is_none() && page.offers_changes() {
+            let path = freeing::path(Some(storage.repository));
+            row.buttons.push(SafeguardButton { path, action: "enable", label: "Turn pruning on".into() });
+        } else if obstacle.is_none_or(|obstacle| obstacle == freeing::PruneObstacle::UnknownDelay) {
+            row.commands.push(freeing::enable_command(page, &storage.name));
+        }
+        row
     }
 
     fn add_link(&mut self, page: &PageContext, path: &str, label: &str) {
@@ -101,7 +150,7 @@ impl SafeguardRow {
         let Some(own) = machines.iter().find(|machine| page.is_own_machine(machine.client.enrollment.client)) else {
             return;
         };
-        if own.health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit) {
+        if lacks_kit(own) {
             let enrollment = &own.client.enrollment;
             let label = format!("Print the kit of {}", safe_text(&enrollment.name));
             self.add_link(page, &format!("/fleet/{}/kit", enrollment.client), &label);
@@ -124,12 +173,20 @@ impl SafeguardRow {
     fn add_checks(&mut self, page: &PageContext, clients: &[ClientStatus], machines: &[JudgedMachine<'_>]) {
         for client in unchecked_machines(machines).take(BUTTONS_MAX) {
             if page.may_order() {
-                self.checks.push((client.enrollment.client.to_string(), safe_text(&client.enrollment.name)));
+                self.buttons.push(SafeguardButton {
+                    path: format!("/fleet/{}", client.enrollment.client),
+                    action: "verify",
+                    label: format!("Check {}", safe_text(&client.enrollment.name)),
+                });
             } else {
                 self.commands.push(MachineAction::Verify.command(page, &name_in_commands(clients, client), ""));
             }
         }
     }
+}
+
+fn lacks_kit(machine: &JudgedMachine<'_>) -> bool {
+    machine.health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit)
 }
 
 /// The machines that have a snapshot to check, and have never passed a check.
@@ -138,5 +195,5 @@ fn unchecked_machines<'a>(machines: &'a [JudgedMachine<'a>]) -> impl Iterator<It
         machines.iter().filter(|machine| !matches!(machine.verdict.grade, HealthGrade::Revoked | HealthGrade::Unknown));
     judged
         .map(|machine| machine.client)
-        .filter(|client| client.newest.is_some() && client.last_passed_check().is_none())
+        .filter(|client| client.newest.is_some() && !client.revoked && missing::awaits_check(client))
 }

@@ -3,6 +3,8 @@
 //! `missing` lists the safeguards that the cluster still lacks.
 
 mod missing;
+#[cfg(test)]
+mod tests;
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
@@ -11,7 +13,7 @@ use axum::{
     extract::{Query, State},
     response::{IntoResponse as _, Response},
 };
-use control::health::verdict::{FleetCoverage, HealthGrade, LastGoodBackup, MachineVerdict};
+use control::health::verdict::{HealthGrade, LastGoodBackup, MachineVerdict};
 use node_host::human;
 use protocol::{replicated::IssueKind, time::UnixMillis, wire::ClientStatus};
 use serde::Deserialize;
@@ -19,7 +21,7 @@ use serde::Deserialize;
 use self::missing::SafeguardRow;
 use super::{
     SharedFleet,
-    cluster::health::{self, ClusterHealth},
+    cluster::health::ClusterHealth,
     machine::{
         refresh_secs,
         standing::{JudgedMachine, MachineSummaryView, fleet_headline},
@@ -38,6 +40,8 @@ use crate::{
 const TAGS_MAX: usize = 200;
 /// A phone shows this many machines without the search and the filters, which would push them down.
 const SHORT_LIST_MAX: usize = 8;
+/// The most machines that are listed as not back. The table has the others.
+const NOT_BACK_MAX: usize = 10;
 
 /// A choice of machines that the page offers.
 #[derive(Clone, Copy)]
@@ -80,6 +84,9 @@ struct OverviewPage {
     headline: String,
     tone: &'static str,
     totals: String,
+    /// The first machines that have not come back since a rebuild, and the number of all.
+    not_back: Vec<MachineSummaryView>,
+    not_back_count: usize,
     missing: Vec<SafeguardRow>,
     refresh_secs: usize,
     issues: Vec<IssueView>,
@@ -201,8 +208,10 @@ impl OverviewPage {
     ) -> Self {
         let mut machines: Vec<JudgedMachine<'_>> = clients.iter().map(JudgedMachine::new).collect();
         let cluster_issues = cluster.map(|cluster| &cluster.cluster_issues);
-        let coverage = FleetCoverage::count(machines.iter().map(|machine| machine.verdict.clone()));
-        let (headline, tone) = fleet_headline(coverage, cluster_issues);
+        let (headline, tone) = fleet_headline(&machines, cluster_issues);
+        let awaited = machines.iter().filter(|machine| machine.health.is_awaited_since_rebuild());
+        let not_back_count = awaited.clone().count();
+        let not_back = awaited.take(NOT_BACK_MAX).map(|machine| machine.facts(now)).collect();
         let missing = missing::find(&page, clients, &machines, cluster);
         let tags = selection.tag_menu(&machines);
 
@@ -218,21 +227,22 @@ impl OverviewPage {
         let rows: Vec<MachineSummaryView> =
             machines[pager.range.clone()].iter().map(|machine| machine.facts(now)).collect();
         let has_running_backup = rows.iter().filter_map(|row| row.current.as_ref()).any(|backup| backup.is_running);
-        let storages = cluster.map(|cluster| cluster.storages.as_slice()).unwrap_or_default();
         Self {
             refresh_secs: refresh_secs(cluster.is_none() || has_running_backup, clients.len()),
-            issues: cluster_issues.map(health::serious_issues).unwrap_or_default(),
+            issues: cluster.map(|cluster| cluster.serious_issues(&page)).unwrap_or_default(),
             notes: cluster.map(cluster_notes).unwrap_or_default(),
             totals: snapshot_totals(clients, now),
             is_empty: clients.is_empty(),
             command: page.operator_command("token create"),
-            storages: storages.iter().map(|storage| StorageCards::new(storage, now)).collect(),
+            storages: cluster.map(|cluster| StorageCards::all(cluster, now)).unwrap_or_default(),
             is_short: rows.len() == clients.len() && rows.len() <= SHORT_LIST_MAX,
             has_copies: rows.iter().any(|row| row.newest_copied.is_some()),
             page,
             selection,
             headline,
             tone,
+            not_back,
+            not_back_count,
             missing,
             filters,
             tags,
@@ -255,9 +265,21 @@ pub(super) async fn show(
     page: PageContext,
     Query(selection): Query<OverviewQuery>,
 ) -> Result<Response, PageError> {
-    let (clients, cluster) = tokio::join!(with_page_timeout(fleet.session.operator.clients()), fleet.health());
+    let operator = &fleet.session.operator;
+    let (clients, pruning, cluster) = tokio::join!(
+        with_page_timeout(operator.clients()),
+        with_page_timeout(operator.pruning_status()),
+        fleet.health()
+    );
     match clients.map(|clients| fleet.sample_history.add_activity(clients)) {
-        Ok(clients) => render(&OverviewPage::new(page, selection, &clients, cluster.as_deref(), fleet.now())),
+        Ok(clients) => {
+            let mut overview = OverviewPage::new(page, selection, &clients, cluster.as_deref(), fleet.now());
+            // An owner may not see the pruning.
+            if let (Some(cluster), Ok(pruning)) = (&cluster, &pruning) {
+                overview.missing.extend(missing::find_unpruned(&overview.page, &clients, cluster, pruning));
+            }
+            render(&overview)
+        }
         Err(error) if error.is_temporary() => Ok((error.status, render(&OutagePage { page, error })?).into_response()),
         Err(error) => Err(error),
     }
@@ -275,154 +297,4 @@ pub fn fleet_html(clients: &[ClientStatus], search: &str, now: UnixMillis) -> as
         now,
     )
     .render()
-}
-
-#[cfg(test)]
-mod tests {
-    use control::cluster_health::ClusterIssue;
-    use protocol::{
-        format::kit::KitKeys,
-        ids::{ClientId, DomainId, EncryptionKey, PublicKey, RepositoryId, TokenId},
-        replicated::{ClientKeys, Enrollment, HealthIssue, PassedCheck, Severity},
-        wire::{Health, StorageHealth},
-    };
-
-    use super::*;
-
-    const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
-
-    fn client(name: &str, newest: Option<UnixMillis>, issue: Option<(&str, Severity)>) -> ClientStatus {
-        let key = PublicKey([1; 32]);
-        let sealing = EncryptionKey([2; 32]);
-        let enrollment = Enrollment {
-            client: ClientId([name.as_bytes()[0]; ClientId::LEN]),
-            keys: ClientKeys { tls: key, commit: key, sealing },
-            kit: KitKeys { opening: sealing, signing: key },
-            certificate_number: 1,
-            name: name.into(),
-            token: TokenId([3; TokenId::LEN]),
-            domain: DomainId([4; DomainId::LEN]),
-            tags: Vec::new(),
-            at: NOW,
-            former: None,
-            more: Default::default(),
-        };
-
-        let mut status = ClientStatus {
-            enrollment,
-            revoked: false,
-            connected: false,
-            snapshots: 0,
-            newest,
-            lease: None,
-            machines: Vec::new(),
-            more: Default::default(),
-        };
-        let issue = issue.map(|(kind, severity)| HealthIssue {
-            kind: kind.into(),
-            severity,
-            text: String::new(),
-            advice: String::new(),
-        });
-        let health = Health { newest, issues: Vec::from_iter(issue), ..Health::default() };
-        status.more.set(ClientStatus::HEALTH, &health);
-        status
-    }
-
-    fn overview(clients: &[ClientStatus], cluster: Option<&ClusterHealth>) -> OverviewPage {
-        OverviewPage::new(
-            PageContext::new(Arc::default(), Arc::default(), "/fleet"),
-            OverviewQuery::default(),
-            clients,
-            cluster,
-            NOW,
-        )
-    }
-
-    #[test]
-    fn every_kind_of_issue_is_shown_and_a_critical_one_is_never_green() {
-        let good = [client("a", Some(NOW), None)];
-        assert_eq!(overview(&good, None).tone, "neutral");
-        for kind in IssueKind::ALL {
-            for severity in [Severity::Info, Severity::Warning, Severity::Critical] {
-                let issue =
-                    HealthIssue { kind: kind.clone(), severity, text: "The cause.".into(), advice: "The cure.".into() };
-                let cluster = ClusterHealth {
-                    cluster_issues: [ClusterIssue::of("", issue)].into_iter().collect(),
-                    ..ClusterHealth::default()
-                };
-                let page = overview(&good, Some(&cluster));
-                let html = page.render().unwrap();
-                assert!(html.contains("The cause.") && html.contains("The cure."), "{kind}");
-                assert!(severity != Severity::Critical || page.tone == "critical", "{kind}");
-            }
-            let failing = [client("a", Some(NOW), Some((kind.name(), Severity::Critical)))];
-            let page = overview(&failing, Some(&ClusterHealth::default()));
-            let word = if kind == IssueKind::NoKit { "no recovery kit" } else { kind.name() };
-            let badge = format!("badge critical\">{}<", crate::fleet::widgets::to_label(word));
-            assert!(page.tone == "critical" && page.render().unwrap().contains(&badge), "{kind}");
-        }
-    }
-
-    #[test]
-    fn the_headline_accounts_for_every_machine() {
-        let sentence = |clients: &[&ClientStatus]| {
-            let page = overview(&Vec::from_iter(clients.iter().copied().cloned()), Some(&ClusterHealth::default()));
-            (page.headline, page.tone)
-        };
-        let good = client("a", Some(NOW), None);
-        let new = client("b", None, None);
-        let late = client("c", Some(NOW), Some(("late", Severity::Critical)));
-        let warned = client("d", Some(NOW), Some(("no_kit", Severity::Warning)));
-        assert_eq!(sentence(&[&good, &good]), ("Both machines are protected".into(), "good"));
-        assert_eq!(sentence(&[&good, &warned]), ("Both machines are protected; 1 has a warning".into(), "warning"));
-        assert_eq!(
-            sentence(&[&good, &warned, &late, &late, &new]),
-            ("2 of 5 machines are protected; 2 are late; 1 has no backup yet".into(), "critical")
-        );
-    }
-
-    #[test]
-    fn the_page_lists_once_what_is_missing_until_it_is_there() {
-        let storage = StorageHealth {
-            repository: RepositoryId([1; RepositoryId::LEN]),
-            name: "main".into(),
-            stored: 0,
-            space: None,
-            is_full: false,
-            copies: Vec::new(),
-            issues: Vec::new(),
-            more: Default::default(),
-        };
-        let mut cluster =
-            ClusterHealth { storages: vec![storage], has_alert_target: Some(false), ..ClusterHealth::default() };
-        let fresh = ["<b>", "b", "c", "d", "e"].map(|name| client(name, Some(NOW), Some(("no_kit", Severity::Info))));
-        let html = overview(&fresh, Some(&cluster)).render().unwrap();
-        let names = ["Still missing", "a second copy", "a saved recovery kit", "an alert target", "a passed check"];
-        let names = names.map(|name| format!(">{name}<"));
-        assert!(names.iter().all(|name| html.matches(name).count() == 1), "{html}");
-        assert!(names.map(|name| html.find(&name)).is_sorted() && html.matches("Add a copy").count() == 1, "{html}");
-        assert!(html.contains("href=\"/alerts/targets\"") && html.contains("href=\"/storage/copy?storage="), "{html}");
-        assert!(html.contains("nuthatch order verify client:b") && !html.contains("value=\"verify\""), "{html}");
-        assert!(html.contains("b, c and 2 others") && !html.contains("<b>"), "{html}");
-
-        cluster.storages[0].copies.push(("usb".into(), Some(NOW)));
-        cluster.has_alert_target = Some(true);
-        let mut ready = client("a", Some(NOW), None);
-        ready.set_passed_checks(&[PassedCheck { at: NOW, scope: None }]);
-        assert!(!overview(&[ready], Some(&cluster)).render().unwrap().contains("Still missing"));
-    }
-
-    #[test]
-    fn a_large_fleet_is_paged_with_problems_first_and_searched_as_a_whole() {
-        let mut clients: Vec<_> =
-            (0..500).map(|number| client(&format!("host-{number:03}"), Some(NOW), None)).collect();
-        clients.push(client("zulu<b>", Some(NOW), Some(("late", Severity::Critical))));
-        let html = fleet_html(&clients, "", NOW).unwrap();
-        let (_, table) = html.split_once("<tbody>").unwrap();
-        assert!(table.find("zulu").unwrap() < table.find("host-000").unwrap());
-        assert!(html.contains("1–50 of 501") && !html.contains("host-049") && !html.contains("zulu<b>"));
-        let found = fleet_html(&clients, "HOST 499", NOW).unwrap();
-        assert!(found.contains("host-499") && found.contains("1–1 of 1"));
-    }
 }

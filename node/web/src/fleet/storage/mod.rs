@@ -1,12 +1,14 @@
-//! The storage page: free space, copies, space over time, the savings of deduplication, use by machine, and pruning.
+//! The storage page: use by machine, free space, copies, the savings of deduplication, space over time, and pruning.
 //!
-//! `space` has the gauge and the rows of the copies. `new_copy` adds a copy, and `sheet` prints the recovery papers.
+//! `usage`, `space` and `copies` have its parts. `freeing` makes space, `new_copy` adds a copy, and `sheet` prints the
+//! recovery papers.
 
+pub(super) mod copies;
+pub(super) mod freeing;
 pub(super) mod new_copy;
 pub(super) mod sheet;
 pub(super) mod space;
-
-use std::cmp::Reverse;
+mod usage;
 
 use askama::Template;
 use axum::{
@@ -16,20 +18,20 @@ use axum::{
 };
 use node_admin::storage::prune::fetch_pruning;
 use node_host::human;
-use node_session::storage::pruning::activity;
+use node_session::storage::pruning::{activity, lacks_schedule};
 use protocol::{
     replicated::{PruneAction, Usage},
     time::UnixMillis,
-    wire::{DomainPruning, GetCopies, NamedUsage, StoragePruning},
+    wire::{DomainPruning, GetCopies, StoragePruning},
 };
 use serde::Deserialize;
 
-use self::space::{CopyRow, SpaceGauge};
+use self::{copies::CopyRow, space::SpaceGauge, usage::UsageByMachine};
 use super::{
     SharedFleet,
     charts::SpaceChart,
     cluster::health::ClusterHealth,
-    widgets::{IssueView, RelativeTime, StatusBadge, TablePager, safe_text, with_query},
+    widgets::{IssueView, RelativeTime, StatusBadge, safe_text, with_query},
     with_page_timeout,
 };
 use crate::{
@@ -70,8 +72,11 @@ struct StoragePage {
     figures: Vec<(&'static str, String, String)>,
     measured: RelativeTime,
     chart: Option<SpaceChart>,
-    clients: Vec<ClientUsageRow>,
-    pager: TablePager,
+    usage: UsageByMachine,
+    /// The command that updates a disk, if one is unplugged.
+    unplugged_command: Option<CommandLine>,
+    /// Whether the fleet page has a row that turns pruning on.
+    lacks_schedule: bool,
     has_retention: bool,
     is_scheduled: bool,
     domains: Vec<DomainPruningRow>,
@@ -83,40 +88,10 @@ struct NoStoragePage {
     page: PageContext,
 }
 
-struct ClientUsageRow {
-    id: String,
-    name: String,
-    own: String,
-    shared: String,
-    quota: Option<String>,
-    /// The lengths of the bar's two parts, in percent of the longest bar.
-    own_width: String,
-    total_width: String,
-}
-
 struct DomainPruningRow {
     name: String,
     badge: StatusBadge,
     notes: Vec<MessageHtml>,
-}
-
-fn total_bytes(client: &NamedUsage) -> u64 {
-    client.usage.own.saturating_add(client.usage.shared)
-}
-
-impl ClientUsageRow {
-    fn new(client: &NamedUsage, largest: u64) -> Self {
-        let width = |bytes: u64| format!("{:.1}", bytes as f64 * 100.0 / largest.max(1) as f64);
-        Self {
-            id: client.client.to_string(),
-            name: safe_text(&client.name),
-            own: human::bytes(client.usage.own),
-            shared: human::bytes(client.usage.shared),
-            quota: client.quota.map(human::bytes),
-            own_width: width(client.usage.own),
-            total_width: width(total_bytes(client)),
-        }
-    }
 }
 
 impl DomainPruningRow {
@@ -228,13 +203,13 @@ fn equivalent_commands(page: &PageContext, storage: &StoragePruning) -> Vec<(&'s
 }
 
 /// The cluster's problems and warnings that are about one storage or its copies.
-fn issues_about(storage_name: &str, cluster: &ClusterHealth) -> Vec<IssueView> {
+fn issues_about(page: &PageContext, storage_name: &str, cluster: &ClusterHealth) -> Vec<IssueView> {
     // A finding about a copy names it as `STORAGE/COPY`.
     let copy_prefix = format!("{storage_name}/");
     let issues = cluster.cluster_issues.problems().chain(cluster.cluster_issues.warnings());
     issues
         .filter(|issue| issue.about == storage_name || issue.about.starts_with(&copy_prefix))
-        .map(IssueView::of)
+        .map(|issue| cluster.issue_view(page, issue))
         .collect()
 }
 
@@ -249,7 +224,6 @@ pub(super) async fn show(
     let Some(storage) = wanted.or(status.storages.first()) else { return render(&NoStoragePage { page }) };
     let history =
         fleet.sample_history.prepend_usage(with_page_timeout(operator.usage_history(storage.repository)).await?);
-    let mut clients = with_page_timeout(operator.usage(storage.repository)).await?;
     let all_copies = with_page_timeout(operator.call(GetCopies {})).await.unwrap_or_default();
     let copies = all_copies.iter().find(|copies| copies.repository == storage.repository);
     let cluster = fleet.health().await;
@@ -257,19 +231,25 @@ pub(super) async fn show(
     let mut issues = Vec::new();
     let mut health = None;
     if let Some(cluster) = &cluster {
-        issues = issues_about(&storage.name, cluster);
-        health = cluster.storages.iter().find(|health| health.repository == storage.repository);
+        issues = issues_about(&page, &storage.name, cluster);
+        health = cluster.storage(storage.repository);
     }
     issues.extend(fleet.copy_tasks.late_outcome(fleet.now()));
     let is_measuring = storage.domains.iter().any(|domain| domain.is_measuring);
-    let is_copying = copies.is_some_and(|copies| copies.copies.iter().any(|copy| copy.state.progress.is_some()));
+    let is_copying = copies.is_some_and(|copies| copies.copies.iter().any(copies::is_updating));
     let is_busy = cluster.is_none() || is_measuring || is_copying;
 
-    clients.sort_by_key(|client| Reverse(total_bytes(client)));
     let repository = storage.repository.to_string();
-    let largest = clients.first().map_or(0, total_bytes);
     let href = with_query(&format!("{}/storage", page.base), &[("storage", &repository)]);
-    let pager = TablePager::new(clients.len(), &selection.page, &href);
+    let is_only = status.storages.len() == 1;
+    let usage = UsageByMachine::fetch(&fleet, &page, storage.repository, is_only, (&selection.page, &href)).await?;
+    let copies = copies.map(|copies| CopyRow::all(copies, health, fleet.now()));
+    let unplugged: Vec<&CopyRow> = copies.iter().flatten().filter(|copy| copy.unplugged.is_some()).collect();
+    let unplugged_command = match unplugged[..] {
+        [] => None,
+        [only] => Some(page.operator_command("storage copy run").arg(&only.name_in_form)),
+        _ => Some(page.operator_command("storage copy run").arg("NAME")),
+    };
 
     let others = status.storages.iter().filter(|other| other.repository != storage.repository);
     let usages: Vec<&Usage> = storage.domains.iter().filter_map(|domain| domain.usage.as_ref()).collect();
@@ -282,12 +262,13 @@ pub(super) async fn show(
         issues,
         gauge: health.map(|health| SpaceGauge::new(health, fleet.now())),
         commands: equivalent_commands(&page, storage),
-        copies: copies.map(|copies| CopyRow::all(copies, fleet.now())),
+        copies,
         figures: usage_figures(usages, history.last().map(|sample| sample.stored)),
         measured: RelativeTime::or_placeholder(measured, fleet.now(), "never"),
         chart: SpaceChart::new(&history),
-        clients: clients[pager.range.clone()].iter().map(|client| ClientUsageRow::new(client, largest)).collect(),
-        pager,
+        usage,
+        unplugged_command,
+        lacks_schedule: cluster.as_ref().is_some_and(|cluster| lacks_schedule(&status, storage, &cluster.records)),
         has_retention: status.has_retention,
         is_scheduled: storage.schedule.is_some(),
         domains: storage.domains.iter().map(DomainPruningRow::new).collect(),

@@ -1,0 +1,159 @@
+//! Tests of the fleet page, rendered from made-up answers.
+
+use control::cluster_health::ClusterIssue;
+use protocol::{
+    format::kit::KitKeys,
+    ids::{ClientId, DomainId, EncryptionKey, PublicKey, RepositoryId, TokenId},
+    replicated::{ClientKeys, Enrollment, HealthIssue, PassedCheck, Severity},
+    wire::{Health, StorageHealth},
+};
+
+use super::*;
+
+const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
+
+fn client(name: &str, newest: Option<UnixMillis>, issue: Option<(&str, Severity)>) -> ClientStatus {
+    let key = PublicKey([1; 32]);
+    let sealing = EncryptionKey([2; 32]);
+    let enrollment = Enrollment {
+        client: ClientId([name.as_bytes()[0]; ClientId::LEN]),
+        keys: ClientKeys { tls: key, commit: key, sealing },
+        kit: KitKeys { opening: sealing, signing: key },
+        certificate_number: 1,
+        name: name.into(),
+        token: TokenId([3; TokenId::LEN]),
+        domain: DomainId([4; DomainId::LEN]),
+        tags: Vec::new(),
+        at: NOW,
+        former: None,
+        more: Default::default(),
+    };
+
+    let mut status = ClientStatus {
+        enrollment,
+        revoked: false,
+        connected: false,
+        snapshots: 0,
+        newest,
+        lease: None,
+        machines: Vec::new(),
+        more: Default::default(),
+    };
+    let issue = issue.map(|(kind, severity)| HealthIssue {
+        kind: kind.into(),
+        severity,
+        text: String::new(),
+        advice: String::new(),
+    });
+    let health = Health { newest, issues: Vec::from_iter(issue), ..Health::default() };
+    status.more.set(ClientStatus::HEALTH, &health);
+    status
+}
+
+fn overview(clients: &[ClientStatus], cluster: Option<&ClusterHealth>) -> OverviewPage {
+    OverviewPage::new(
+        PageContext::new(Arc::default(), Arc::default(), "/fleet"),
+        OverviewQuery::default(),
+        clients,
+        cluster,
+        NOW,
+    )
+}
+
+#[test]
+fn every_kind_of_issue_is_shown_and_a_critical_one_is_never_green() {
+    let good = [client("a", Some(NOW), None)];
+    assert_eq!(overview(&good, None).tone, "neutral");
+    for kind in IssueKind::ALL {
+        for severity in [Severity::Info, Severity::Warning, Severity::Critical] {
+            let issue =
+                HealthIssue { kind: kind.clone(), severity, text: "The cause.".into(), advice: "The cure.".into() };
+            let cluster = ClusterHealth {
+                cluster_issues: [ClusterIssue::of("", issue)].into_iter().collect(),
+                ..ClusterHealth::default()
+            };
+            let page = overview(&good, Some(&cluster));
+            let html = page.render().unwrap();
+            assert!(html.contains("The cause.") && html.contains("The cure."), "{kind}");
+            assert!(severity != Severity::Critical || page.tone == "critical", "{kind}");
+        }
+        let failing = [client("a", Some(NOW), Some((kind.name(), Severity::Critical)))];
+        let page = overview(&failing, Some(&ClusterHealth::default()));
+        let word = if kind == IssueKind::NoKit { "no recovery kit" } else { kind.name() };
+        let badge = format!("badge critical\">{}<", crate::fleet::widgets::to_label(word));
+        assert!(page.tone == "critical" && page.render().unwrap().contains(&badge), "{kind}");
+    }
+}
+
+#[test]
+fn the_headline_accounts_for_every_machine() {
+    let sentence = |clients: &[&ClientStatus]| {
+        let page = overview(&Vec::from_iter(clients.iter().copied().cloned()), Some(&ClusterHealth::default()));
+        (page.headline, page.tone)
+    };
+    let good = client("a", Some(NOW), None);
+    let new = client("b", None, None);
+    let late = client("c", Some(NOW), Some(("late", Severity::Critical)));
+    let warned = client("d", Some(NOW), Some(("file_errors", Severity::Warning)));
+    assert_eq!(sentence(&[&good, &good]), ("Both machines are protected".into(), "good"));
+    assert_eq!(sentence(&[&good, &warned]), ("Both machines are protected; 1 has a warning".into(), "warning"));
+    assert_eq!(
+        sentence(&[&good, &warned, &late, &late, &new]),
+        ("2 of 5 machines are protected; 2 are late; 1 has no backup yet".into(), "critical")
+    );
+    let unsaved = client("e", Some(NOW), Some(("no_kit", Severity::Info)));
+    assert_eq!(
+        sentence(&[&good, &unsaved, &not_back("f"), &not_back("g")]),
+        ("1 of 4 machines is protected; 2 have not come back; 1 has no recovery kit".into(), "warning")
+    );
+}
+
+fn not_back(name: &str) -> ClientStatus {
+    let mut status = client(name, Some(NOW), None);
+    let health = status.health().unwrap().with_awaited_since_rebuild(true);
+    status.more.set(ClientStatus::HEALTH, &health);
+    status
+}
+
+#[test]
+fn the_page_lists_once_what_is_missing_until_it_is_there() {
+    let storage = StorageHealth {
+        repository: RepositoryId([1; RepositoryId::LEN]),
+        name: "main".into(),
+        stored: 0,
+        space: None,
+        is_full: false,
+        copies: Vec::new(),
+        issues: Vec::new(),
+        more: Default::default(),
+    };
+    let mut cluster =
+        ClusterHealth { storages: vec![storage], has_alert_target: Some(false), ..ClusterHealth::default() };
+    let fresh = ["<b>", "b", "c", "d", "e"].map(|name| client(name, Some(NOW), Some(("no_kit", Severity::Info))));
+    let html = overview(&fresh, Some(&cluster)).render().unwrap();
+    let names = ["Still missing", "a second copy", "a saved recovery kit", "an alert target", "a passed check"];
+    let names = names.map(|name| format!(">{name}<"));
+    assert!(names.iter().all(|name| html.matches(name).count() == 1), "{html}");
+    assert!(names.map(|name| html.find(&name)).is_sorted() && html.matches("Add a copy").count() == 1, "{html}");
+    assert!(html.contains("href=\"/alerts/targets\"") && html.contains("href=\"/storage/copy?storage="), "{html}");
+    assert!(html.contains("nuthatch order verify client:b") && !html.contains("value=\"verify\""), "{html}");
+    assert!(html.contains("b, c and 2 others") && !html.contains("<b>"), "{html}");
+
+    cluster.storages[0].copies.push(("usb".into(), Some(NOW)));
+    cluster.has_alert_target = Some(true);
+    let mut ready = client("a", Some(NOW), None);
+    ready.set_passed_checks(&[PassedCheck { at: NOW, scope: None }]);
+    assert!(!overview(&[ready], Some(&cluster)).render().unwrap().contains("Still missing"));
+}
+
+#[test]
+fn a_large_fleet_is_paged_with_problems_first_and_searched_as_a_whole() {
+    let mut clients: Vec<_> = (0..500).map(|number| client(&format!("host-{number:03}"), Some(NOW), None)).collect();
+    clients.push(client("zulu<b>", Some(NOW), Some(("late", Severity::Critical))));
+    let html = fleet_html(&clients, "", NOW).unwrap();
+    let (_, table) = html.split_once("<tbody>").unwrap();
+    assert!(table.find("zulu").unwrap() < table.find("host-000").unwrap());
+    assert!(html.contains("1–50 of 501") && !html.contains("host-049") && !html.contains("zulu<b>"));
+    let found = fleet_html(&clients, "HOST 499", NOW).unwrap();
+    assert!(found.contains("host-499") && found.contains("1–1 of 1"));
+}
