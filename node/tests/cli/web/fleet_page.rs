@@ -52,9 +52,10 @@ pub fn send(socket: &str, request: &str, headers: &[(&str, &str)], body: &str) -
     text.extend(headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")));
     text += &format!("content-type: application/x-www-form-urlencoded\r\n\r\n{body}");
     let mut stream = TcpStream::connect(socket).unwrap();
-    let mut reply = String::new();
+    let mut reply = Vec::new();
     stream.write_all(text.as_bytes()).unwrap();
-    stream.read_to_string(&mut reply).unwrap();
+    stream.read_to_end(&mut reply).unwrap();
+    let reply = String::from_utf8_lossy(&reply);
     let (head, body) = reply.split_once("\r\n\r\n").unwrap();
     Reply { status: head.split(' ').nth(1).unwrap().parse().unwrap(), head: head.into(), body: body.into() }
 }
@@ -322,12 +323,23 @@ fn an_admin_previews_and_saves_a_policy_and_manages_tokens() {
 
 #[test]
 #[ignore = "needs root"]
-fn the_storage_page_shows_the_share_of_unfinished_backups() {
+fn on_a_full_disk_the_page_prunes_an_unfinished_backup_into_the_trash() {
     let (fleet, _disk) = crate::storage::trash::fleet_on_small_disk();
     put_noise_files(&fleet.path("source"), Noise { mebibytes: 52, seed: 1 });
     assert_eq!(fleet.client("c", &["backup", "--retry-for", "1s", &fleet.file("source")]).code, 1);
     fleet.operator(&["storage", "usage"]).well();
-    Web::start(&fleet, "home").get("/storage").is(200, &["Unfinished backups"]);
+    let web = Web::start(&fleet, "home");
+    web.get("/storage").is(200, &["Unfinished backups"]);
+
+    eventually(|| web.get("/fleet").body, |page| page.contains("is full") && page.contains("Make space"));
+    web.post("/storage/free", &[("action", "measure")]).is(303, &[]);
+    eventually(|| web.get("/storage/free").body, |page| page.contains("Prune up to"));
+    web.post("/storage/free", &[("action", "prune")]).is(303, &[]);
+    let trash_bytes = || {
+        let config = fleet.file("storage.toml");
+        fleet.operator(&["storage", "free", "--config", &config]).well()["bytes_used"]["trash"].as_u64().unwrap()
+    };
+    eventually(trash_bytes, |bytes| *bytes > 10_000_000);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 pub mod browser;
 mod days;
+mod every_button;
 pub mod fleet_page;
 pub mod forms;
 mod household;
