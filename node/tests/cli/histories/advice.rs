@@ -122,6 +122,11 @@ impl Household {
                 let lines: Vec<String> = self.disks.values().map(|disk| line.replace("NAME", &disk.name)).collect();
                 lines.iter().try_for_each(|line| self.run_advised(ADMIN, line).map(drop))
             }
+            ["storage", "copy", "add", name, "--dir", "DIR", "--adopt"] => {
+                let found = self.disks.iter().find(|(_, disk)| disk.name == name);
+                let Some((&location, _)) = found else { return Rule::AdviceRuns.broken(format!("no disk is {name}")) };
+                self.run_advised(ADMIN, &format!("{} --adopt", self.add_command(location))).map(drop)
+            }
             ["storage", "prune", .., "--now"] | ["storage", "copy", "run", _, "--prune"] => {
                 self.prune_as_advised(&line)
             }

@@ -114,7 +114,7 @@ impl Household {
         Rule::CommandSucceeds.require(is_round_finished(&done), "the disk is not added")
     }
 
-    fn add_command(&self, location: Location) -> String {
+    pub fn add_command(&self, location: Location) -> String {
         let Disk { name, port, .. } = &self.disks[&location];
         format!("storage copy add {name} --dir usb --any-dir --no-service --port {port}")
     }
