@@ -9,15 +9,15 @@
 
 pub mod backup;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use protocol::{
     crypto::sign::Signed,
     failure::Failure,
-    ids::{ClientId, Hash, LeaseId, RepositoryId},
+    ids::{ClientId, Hash, LeaseId, RepositoryId, SnapshotId},
     limits,
     replicated::{
-        Disposition, Forgotten, ForgottenBy,
+        Disposition, DispositionStatement, Forgotten, ForgottenBy,
         audit::Act,
         cluster_version,
         ledger::{self, Charter, EMPTY_DIGEST, Item},
@@ -260,7 +260,29 @@ impl Ledger {
         let custody = client.custody.map(|custody| Item::Custody(id, custody));
         let recovered = self.needs_pause_after_rebuild(&id).then_some(Item::Recovered(id));
         let chains = client.chains.iter().flat_map(move |(repository, chain)| chain.export_items(id, *repository));
-        std::iter::once(enrollment).chain(tenures).chain(custody).chain(recovered).chain(chains)
+        let pins = client.pins_of_relisted_snapshots();
+        std::iter::once(enrollment).chain(tenures).chain(custody).chain(recovered).chain(chains).chain(pins)
+    }
+}
+
+impl ClientState {
+    /// Pins the listed snapshots whose purge was undone. A returned location may have spread the prune record that
+    /// names them, and only a pin wins over that in a rebuild.
+    fn pins_of_relisted_snapshots(&self) -> Vec<Item> {
+        let statements = self.statements.values().filter_map(|(signed, _)| DispositionStatement::verify(signed).ok());
+        let undoing = statements.filter(DispositionStatement::undoes_purges);
+        let relisted: BTreeSet<SnapshotId> = undoing.flat_map(|statement| statement.snapshots).collect();
+
+        let client = self.enrollment.client;
+        let mut pins = Vec::new();
+        for (&repository, chain) in &self.chains {
+            for (&sequence, snapshot) in &chain.snapshots {
+                if relisted.contains(&snapshot.id) && !chain.dispositions.contains_key(&sequence) {
+                    pins.push(Item::Disposition { client, repository, sequence, disposition: Disposition::Pinned });
+                }
+            }
+        }
+        pins
     }
 }
 

@@ -3,7 +3,7 @@
 use protocol::{
     names::ObjectPrefix,
     record::Storage,
-    replicated::{CopyDamage, SnapshotRange},
+    replicated::{CopyDamage, SnapshotRange, ledger::Item},
 };
 
 use super::*;
@@ -121,6 +121,21 @@ fn copy_is_incomplete_once_an_original_is_purged_without_it() {
     assert_eq!(lacking(&site), [0, 1]);
     site.round(2);
     assert_eq!(lacking(&site), [0, 0]);
+}
+
+#[test]
+fn a_rebuild_pins_an_unpinned_snapshot_whose_purge_was_undone() {
+    let mut site = Site::with_states("XX--");
+    let mut statement = site.statement(DispositionAction::Undelete, &[2]);
+    statement.set_undoes_purges();
+    site.sign(ADMIN, &statement).unwrap();
+    site.mark(DispositionAction::Unpin, &[2]).unwrap();
+
+    let pinned_sequence = |item| match item {
+        Item::Disposition { sequence, disposition: Disposition::Pinned, .. } => Some(sequence),
+        _ => None,
+    };
+    assert_eq!(site.ledger.export_items().filter_map(pinned_sequence).collect::<Vec<_>>(), [2]);
 }
 
 #[test]
