@@ -55,6 +55,10 @@ impl PackTables {
         while let Some((pack, table)) = reads.next().await {
             match table {
                 Ok((pack_row, rows)) => tables.add(pack_row, &rows),
+                // Others wrote it after a rotation that a recovery kit's last backup has not seen. That is no fault.
+                Err(error) if error.is_missing_key() => {
+                    tracing::debug!(pack = %pack.name, error = error.full_message(), "skipping a pack");
+                }
                 Err(error)
                     if matches!(
                         error.kind,
