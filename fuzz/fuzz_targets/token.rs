@@ -7,7 +7,7 @@ use fuzz::bounded;
 use libfuzzer_sys::fuzz_target;
 use protocol::{
     crypto::{encryption::DecryptionKey, siv},
-    format::escrow::{self, EscrowKey, KeyPart, OpenRing},
+    format::escrow::{self, EscrowRecipient, KeyPart, OpenRing},
     ids::{DomainId, PublicKey},
     share::{self, ShareToken},
     token::{self, Token, Welcome},
@@ -45,7 +45,7 @@ fuzz_target!(|data: &[u8]| {
 });
 
 fn read(text: &str) {
-    let _ = (text.parse::<ShareToken>(), text.parse::<EscrowKey>(), escrow::PART.read::<KeyPart>(text));
+    let _ = (text.parse::<ShareToken>(), text.parse::<EscrowRecipient>(), escrow::PART.read::<KeyPart>(text));
     let _ = escrow::REQUEST.read(text).map(|ring| OpenRing::from_escrow(ring, &DecryptionKey::from_seed(&[1; 32])));
     let _ = escrow::ANSWER.read(text).map(|open: OpenRing| open.ring.decrypt(&open.key));
     if let Ok(token) = text.parse::<Token>() {

@@ -327,7 +327,7 @@ pub const ROOTS_MAX: usize = 32;
 pub const GENERATIONS_MAX: usize = 256;
 /// Successive key certificates of one client: each has its own secret, and therefore a keeper key.
 pub const KEY_CERTIFICATES_MAX: u64 = KEEPERS_MAX as u64;
-/// Largest key ring deposition or succession, in bytes: the largest possible key ring takes two thirds of it.
+/// Largest key ring deposition or succession, in bytes: the largest possible one, with a hybrid box, just fits.
 pub const DEPOSITION_BYTES_MAX: usize = 32 << 10;
 /// The former identities in a key ring, in bytes. The largest ring must still fit into a deposition with them.
 pub const FORMER_IDENTITIES_BYTES_MAX: usize = 6 << 10;

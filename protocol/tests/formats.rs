@@ -10,12 +10,18 @@ use std::{env, fs, path::PathBuf};
 use proptest::prelude::*;
 use protocol::{
     codec::{self, DecodeError, blob::Blob},
-    crypto::{aead::Cipher, sign::Signer, siv},
+    crypto::{
+        aead::Cipher,
+        encryption::{self, DecryptionKey, EncryptedBox, HybridKey},
+        sign::{Signed, Signer},
+        siv,
+    },
     format::{
         self, address,
         chunk::{self, ChunkKey, ChunkRef, MessageKey, PayloadCodec, Under},
         commit::{CommitBody, CommitObject},
         content::{self, Content, Piece, PieceList},
+        escrow::{Escrow, EscrowRecipient},
         filter::BloomFilter,
         index::{self, IndexScope},
         keys::{self, Generation, IndexKey, IndexKeys, KeeperKey},
@@ -944,4 +950,90 @@ fn import_mark_is_signed_and_never_dates_a_snapshot_into_the_future() {
     assert_eq!((read(None).original_time(), read(Some(7)).original_time()), (None, Some(UnixMillis(7))));
     let taken = [None, Some(7), Some(u64::MAX)].map(|original| read(original).taken_at());
     assert_eq!(taken, [commit().at, UnixMillis(7), commit().at]);
+}
+
+/// The private half of the recovery key whose seed is sixteen sevens.
+fn recovery_key() -> DecryptionKey {
+    Kit::new([7; 16]).decryption_key()
+}
+
+fn hybrid_box(hybrid: &HybridKey) -> EncryptedBox {
+    let to = recovery_key().public();
+    encryption::encrypt_to_hybrid(&to, hybrid, b"golden info", b"golden plaintext", &mut |bytes| bytes.fill(9)).unwrap()
+}
+
+/// `protocol/reader/test_reader.py` opens the same bytes with another implementation.
+#[test]
+fn golden_hybrid_box() {
+    let stored = golden("hybrid-box", &codec::encode(&hybrid_box(&recovery_key().hybrid_public().unwrap())));
+    let sealed: EncryptedBox = codec::decode("box", &stored).unwrap();
+    assert_eq!((sealed.algorithm, sealed.encapsulated.len()), (2, 1120));
+    assert_eq!(**recovery_key().decrypt(&sealed, b"golden info").unwrap(), *b"golden plaintext");
+    recovery_key().decrypt(&sealed, b"other info").unwrap_err();
+
+    // The first byte belongs to ML-KEM, and the last to X25519.
+    for at in [0, 1119] {
+        let mut damaged = sealed.clone();
+        damaged.encapsulated[at] ^= 1;
+        recovery_key().decrypt(&damaged, b"golden info").unwrap_err();
+    }
+    let cut_short = EncryptedBox { encapsulated: sealed.encapsulated[1..].to_vec(), ..sealed };
+    recovery_key().decrypt(&cut_short, b"golden info").unwrap_err();
+}
+
+#[test]
+fn a_substituted_hybrid_key_opens_nothing() {
+    let substitute = DecryptionKey::from_seed(&[8; 32]);
+    let sealed = hybrid_box(&substitute.hybrid_public().unwrap());
+    substitute.decrypt(&sealed, b"golden info").unwrap_err();
+    recovery_key().decrypt(&sealed, b"golden info").unwrap_err();
+}
+
+/// The first test vector of draft-connolly-cfrg-xwing-kem. Its long values are compared by their SHA-256.
+#[test]
+fn hybrid_boxes_use_the_x_wing_of_the_specification() {
+    use hpke::{Deserializable as _, Kem, Serializable as _, kem::XWing};
+
+    let hex = |text: &str| data_encoding::HEXLOWER.decode(text.as_bytes()).unwrap();
+    let private = <XWing as Kem>::PrivateKey::from_bytes(&hex(
+        "7f9c2ba4e88f827d616045507605853ed73b8093f6efbc88eb1a6eacfa66ef26",
+    ))
+    .unwrap();
+    let public = HybridKey(Blob(XWing::sk_to_pk(&private).to_bytes().to_vec()));
+    assert_eq!(public.0.0.len(), HybridKey::LEN);
+    assert_eq!(Sha256::of(&public.0.0).to_string(), "2e816deebcd76c5c80d0cd2d174478871658e8e2ff42bc9d4a6e486372e856bb");
+
+    let randomness = hex("3cb1eea988004b93103cfb0aeefd2a686e01fa4a58e8a3639ca8a1e3f9ae57e2\
+        35b8cc873c23dc62b8d260169afa2f75ab916a58d974918835d25e6a435085b2");
+    let fill = &mut |bytes: &mut [u8]| bytes.copy_from_slice(&randomness[..bytes.len()]);
+    let sealed = encryption::encrypt_to_hybrid(&recovery_key().public(), &public, b"", b"", fill).unwrap();
+    assert_eq!(
+        Sha256::of(&sealed.encapsulated).to_string(),
+        "17cd532d657e44c897ca6583e548a5424fc70bf54f99515a4d2bcf99e3469f33"
+    );
+
+    let encapsulated = <XWing as Kem>::EncappedKey::from_bytes(&sealed.encapsulated).unwrap();
+    let shared_secret = XWing::decap(&private, None, &encapsulated).unwrap();
+    assert_eq!(shared_secret.0[..], hex("d2df0522128f09dd8e2c92b1e905c793d8f57a54c3da25861f10bf4ca613e384")[..]);
+}
+
+#[test]
+fn golden_hybrid_escrow() {
+    let recipient = EscrowRecipient::of(&recovery_key());
+    let text = String::from_utf8(golden("hybrid-escrow-key", recipient.to_string().as_bytes())).unwrap();
+    assert_eq!(text.parse(), Ok(recipient.clone()));
+    assert_eq!(recipient.key.to_string().parse(), Ok(EscrowRecipient::from(recipient.key)));
+
+    let root = Signer::from_seed(&[1; 32]);
+    let domain = DomainId([2; 16]);
+    let plain = Escrow { cluster: ClusterId([6; 32]), domain, key: recipient.key, more: Default::default() };
+    let terms = plain.clone().with_hybrid_key(recipient.hybrid.as_ref().unwrap()).with_set_at(UnixMillis(5));
+    let signed = codec::decode("escrow", &golden("hybrid-escrow", &codec::encode(&terms.sign(&root)))).unwrap();
+    let verified = Escrow::verify(&signed, &root.public(), &domain).unwrap();
+    assert_eq!((verified.recipient(), verified.set_at()), (recipient, UnixMillis(5)));
+
+    // Only the root can sign the same terms without the hybrid key.
+    let stripped = Signed { body: plain.sign(&root).body, ..signed };
+    Escrow::verify(&stripped, &root.public(), &domain).unwrap_err();
+    Escrow::verify(&plain.sign(&Signer::from_seed(&[2; 32])), &root.public(), &domain).unwrap_err();
 }

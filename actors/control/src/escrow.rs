@@ -3,7 +3,12 @@
 //! Invariant: a machine wraps its ring key only for the escrow key that its domain names, and a personal machine only
 //! if its user has agreed to that key.
 
-use protocol::{format::escrow::EscrowKey, record::Domain, replicated::Ownership, wire::Health};
+use protocol::{
+    format::escrow::{Escrow, EscrowKey},
+    record::Domain,
+    replicated::Ownership,
+    wire::Health,
+};
 use serde::{Deserialize, Serialize};
 
 /// The choices made on a machine, at enrollment or later.
@@ -20,6 +25,20 @@ impl EscrowConsent {
     pub fn effective_key(&self, requested: Option<EscrowKey>) -> Option<EscrowKey> {
         let follows_domain = self.ownership == Ownership::Company;
         if follows_domain || self.escrow == requested { requested } else { None }
+    }
+}
+
+/// The terms that a machine follows if its domain offers `offered`, and `pinned` are the newest terms with a hybrid key
+/// that it has seen.
+///
+/// The root's signature on older terms stays valid, so an admin or an orchestrator could offer them again. Such terms
+/// never replace a hybrid key: the machine keeps it for the same escrow key, and refuses another escrow key.
+pub fn terms_without_downgrade(offered: Escrow, pinned: Option<Escrow>) -> Option<Escrow> {
+    match pinned {
+        Some(pinned) if !offered.is_hybrid() && offered.set_at() < pinned.set_at() => {
+            (offered.key == pinned.key).then_some(pinned)
+        }
+        _ => Some(offered),
     }
 }
 
@@ -49,13 +68,36 @@ pub fn has_recovery_key(health: &Health) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use protocol::ids::EncryptionKey;
+    use protocol::{
+        codec::blob::Blob,
+        crypto::encryption::HybridKey,
+        ids::{ClusterId, DomainId, EncryptionKey},
+        time::UnixMillis,
+    };
 
     use super::*;
 
     #[test]
     fn only_released_programs_that_store_no_keys_are_too_old() {
         assert_eq!(["nuthatch/0.4.0", "nuthatch/0.5.0", "other"].map(predates_stored_keys), [true, false, false]);
+    }
+
+    fn terms(key: u8, set_at: u64) -> Escrow {
+        let key = EscrowKey(EncryptionKey([key; 32]));
+        let terms = Escrow { cluster: ClusterId([1; 32]), domain: DomainId([2; 16]), key, more: Default::default() };
+        terms.with_set_at(UnixMillis(set_at))
+    }
+
+    #[test]
+    fn only_newer_terms_take_a_hybrid_key_away() {
+        let hybrid = |terms: Escrow| terms.with_hybrid_key(&HybridKey(Blob(vec![3])));
+        let pinned = hybrid(terms(1, 10));
+        let followed = |offered| terms_without_downgrade(offered, Some(pinned.clone()));
+        assert_eq!(followed(terms(1, 0)), Some(pinned.clone()), "the same key, from before the upgrade");
+        assert_eq!(followed(terms(2, 9)), None, "an earlier key");
+        assert_eq!(followed(terms(2, 11)), Some(terms(2, 11)));
+        assert_eq!(followed(hybrid(terms(2, 9))), Some(hybrid(terms(2, 9))));
+        assert_eq!(terms_without_downgrade(terms(1, 0), None), Some(terms(1, 0)));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use protocol::{
     },
     failure::Failure,
     format::{
-        escrow::{Escrow, EscrowKey},
+        escrow::{Escrow, EscrowRecipient},
         keys::{self, Generation, IndexKey, IndexKeys},
         recovery_key::BindingKey,
     },
@@ -23,6 +23,7 @@ use protocol::{
         AdminSecrets, Chunker, Codec, Committed, Domain, Keyset, MemberSecrets, Payload, Record, SecretId,
         SignedRecord, Storage, Subject, Trust, Version,
     },
+    time::UnixMillis,
     token::Welcome,
     wire::{self, ClientStatus},
 };
@@ -228,13 +229,12 @@ impl Operator {
         self.distribute_secrets(id, &secrets, &[]).await
     }
 
-    /// Sets or clears the escrow key to which a domain's members encrypt their keys. If it is the domain's recovery key
-    /// already, it stays one.
+    /// Sets or clears the escrow key to which a domain's members encrypt their keys. If it is the domain's key already,
+    /// it stays a recovery key and keeps its hybrid key.
     #[env::boxed]
-    pub async fn set_escrow(&self, id: &DomainId, key: Option<EscrowKey>, root: &Signer) -> Result<(), Failure> {
+    pub async fn set_escrow(&self, id: &DomainId, key: Option<&EscrowRecipient>, root: &Signer) -> Result<(), Failure> {
         let domain_records = self.fetch_domain_records(id).await?;
-        let present = domain_records.domain.verified_escrow(&root.public()).filter(|present| Some(present.key) == key);
-        let escrow = present.or_else(|| key.map(|key| self.escrow_terms(id, key)));
+        let escrow = key.map(|key| self.escrow_terms(&domain_records.domain, key, root));
         self.submit_escrow(&domain_records, escrow, root).await
     }
 
@@ -243,27 +243,41 @@ impl Operator {
     pub async fn set_recovery_key(
         &self,
         id: &DomainId,
-        key: EscrowKey,
+        key: &EscrowRecipient,
         binding_key: &BindingKey,
         root: &Signer,
     ) -> Result<(), Failure> {
         let domain_records = self.fetch_domain_records(id).await?;
         let binding = binding_key.bind(id, &self.decrypt_own_secrets(&domain_records)?.generations);
         let binding = binding.ok_or_else(|| Failure::corrupt("the domain's secrets have no generation"))?;
-        self.submit_escrow(&domain_records, Some(self.escrow_terms(id, key).with_binding(binding)), root).await
+        let escrow = self.escrow_terms(&domain_records.domain, key, root).with_binding(binding);
+        self.submit_escrow(&domain_records, Some(escrow), root).await
     }
 
-    fn escrow_terms(&self, domain: &DomainId, key: EscrowKey) -> Escrow {
-        Escrow { cluster: self.cluster, domain: *domain, key, more: Default::default() }
+    /// The terms for a key. They add to the domain's present terms if those name the same key.
+    fn escrow_terms(&self, domain: &Domain, recipient: &EscrowRecipient, root: &Signer) -> Escrow {
+        let present = domain.verified_escrow(&root.public()).filter(|present| present.key == recipient.key);
+        let new = Escrow { cluster: self.cluster, domain: domain.id, key: recipient.key, more: Default::default() };
+        let terms = present.unwrap_or(new);
+        match &recipient.hybrid {
+            Some(hybrid) => terms.with_hybrid_key(hybrid),
+            None => terms,
+        }
     }
 
     async fn submit_escrow(
         &self,
         domain_records: &DomainRecords,
-        escrow: Option<Escrow>,
+        mut escrow: Option<Escrow>,
         root: &Signer,
     ) -> Result<(), Failure> {
         self.check_root(root)?;
+        let present = domain_records.domain.verified_escrow(&root.public());
+        if escrow != present {
+            // Members order the terms by this time, so it rises even if the clock has gone back.
+            let earliest = UnixMillis(present.map_or(0, |present| present.set_at().0).saturating_add(1));
+            escrow = escrow.map(|escrow| escrow.with_set_at(self.env.clock.now().max(earliest)));
+        }
         let domain = with_escrow(&domain_records.domain, escrow, root);
         let version = domain_records.next_version_for(Subject::Domain(domain.id))?;
         self.submit_to_majority(&domain_records.roster, vec![self.sign(version, Payload::Domain(domain))]).await

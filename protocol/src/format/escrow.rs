@@ -14,7 +14,7 @@ use crate::{
         text::{TextError, TextFormat},
     },
     crypto::{
-        encryption::{self, DecryptionKey, EncryptedBox},
+        encryption::{self, DecryptionKey, EncryptedBox, HybridKey},
         sign::{self, Signed, Signer},
     },
     format::{
@@ -22,9 +22,10 @@ use crate::{
         recovery_key::Binding,
     },
     ids::{ClusterId, DomainId, EncryptionKey, PublicKey},
+    time::UnixMillis,
 };
 
-/// The text form of an `EscrowKey`.
+/// The text form of an `EscrowKey` (version 1), or of one with its hybrid key (version 2).
 pub const KEY: TextFormat = TextFormat { what: "escrow key", prefix: "nuthatch-escrow-key-" };
 /// One `KeyPart`.
 pub const PART: TextFormat = TextFormat { what: "part of an escrow key", prefix: "nuthatch-escrow-part-" };
@@ -35,7 +36,7 @@ pub const ANSWER: TextFormat = TextFormat { what: "key from escrow", prefix: "nu
 
 const WHAT: &str = "escrow";
 
-/// The public half of an escrow key.
+/// The public X25519 half of an escrow key. It also names the key in consents, ledgers and messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EscrowKey(pub EncryptionKey);
 
@@ -49,6 +50,71 @@ impl FromStr for EscrowKey {
     type Err = TextError;
     fn from_str(text: &str) -> Result<Self, TextError> {
         KEY.read(text)
+    }
+}
+
+/// The public keys to which machines encrypt their ring keys.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EscrowRecipient {
+    /// The escrow key.
+    pub key: EscrowKey,
+    /// Its hybrid key. Releases before 0.8.0 made none.
+    pub hybrid: Option<HybridKey>,
+}
+
+impl EscrowRecipient {
+    /// The public halves of a private escrow key.
+    pub fn of(secret: &DecryptionKey) -> Self {
+        Self { key: EscrowKey(secret.public()), hybrid: secret.hybrid_public() }
+    }
+
+    /// Wraps the ring key of a key certificate for this recipient.
+    pub fn wrap_ring_key(
+        &self,
+        key_certificate: &Signed,
+        key: &RingKey,
+        fill: &mut dyn FnMut(&mut [u8]),
+    ) -> Result<EncryptedBox, DecodeError> {
+        self.encrypt(&hpke_info(key_certificate), &key.0, fill)
+    }
+
+    /// Makes a hybrid box if there is a hybrid key, and otherwise an X25519 box.
+    pub(super) fn encrypt(
+        &self,
+        info: &[u8],
+        plaintext: &[u8],
+        fill: &mut dyn FnMut(&mut [u8]),
+    ) -> Result<EncryptedBox, DecodeError> {
+        match &self.hybrid {
+            Some(hybrid) => encryption::encrypt_to_hybrid(&self.key.0, hybrid, info, plaintext, fill),
+            None => encryption::encrypt_to(&self.key.0, info, plaintext, fill),
+        }
+    }
+}
+
+impl From<EscrowKey> for EscrowRecipient {
+    fn from(key: EscrowKey) -> Self {
+        Self { key, hybrid: None }
+    }
+}
+
+impl fmt::Display for EscrowRecipient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.hybrid {
+            Some(hybrid) => f.write_str(&KEY.encode(2, &(self.key, hybrid))),
+            None => fmt::Display::fmt(&self.key, f),
+        }
+    }
+}
+
+impl FromStr for EscrowRecipient {
+    type Err = TextError;
+    fn from_str(text: &str) -> Result<Self, TextError> {
+        match KEY.decode_versioned(text)? {
+            (1, body) => KEY.decode::<EscrowKey>(&body).map(Self::from),
+            (2, body) => KEY.decode(&body).map(|(key, hybrid)| Self { key, hybrid: Some(hybrid) }),
+            (version, _) => Err(TextError::UnknownVersion(KEY, version)),
+        }
     }
 }
 
@@ -80,6 +146,37 @@ pub struct Escrow {
 impl Escrow {
     /// The extension with the `Binding` of a recovery key. A program that skips it stores no key in its commits.
     const BINDING: u32 = 2;
+    /// The extension with the `HybridKey`. A program that skips it encrypts to the X25519 key alone.
+    const HYBRID_KEY: u32 = 4;
+    /// The extension with the time at which these terms were set. It orders the terms of one domain.
+    const SET_AT: u32 = 6;
+
+    /// The keys to encrypt to.
+    pub fn recipient(&self) -> EscrowRecipient {
+        EscrowRecipient { key: self.key, hybrid: self.more.read(WHAT, Self::HYBRID_KEY).ok().flatten() }
+    }
+
+    /// Whether its boxes resist a quantum computer.
+    pub fn is_hybrid(&self) -> bool {
+        self.more.get(Self::HYBRID_KEY).is_some()
+    }
+
+    /// The same, with this hybrid key.
+    pub fn with_hybrid_key(mut self, hybrid: &HybridKey) -> Self {
+        self.more.set(Self::HYBRID_KEY, hybrid);
+        self
+    }
+
+    /// The time at which these terms were set. It is zero if a release before 0.8.0 has set them.
+    pub fn set_at(&self) -> UnixMillis {
+        self.more.read(WHAT, Self::SET_AT).ok().flatten().unwrap_or(UnixMillis(0))
+    }
+
+    /// The same, set at this time.
+    pub fn with_set_at(mut self, time: UnixMillis) -> Self {
+        self.more.set(Self::SET_AT, &time);
+        self
+    }
 
     /// The binding, if this is a recovery key, which reads the storage without the cluster.
     pub fn binding(&self) -> Option<Binding> {
@@ -101,6 +198,8 @@ impl Escrow {
     pub fn verify(signed: &Signed, root: &PublicKey, domain: &DomainId) -> Result<Self, DecodeError> {
         let escrow: Self = signed.verify_and_decode(WHAT, sign::ESCROW)?;
         escrow.more.check_critical(WHAT, &[])?;
+        // A malformed hybrid key must not pass for an absent one.
+        escrow.more.read::<HybridKey>(WHAT, Self::HYBRID_KEY)?;
         if signed.author == *root && escrow.domain == *domain {
             Ok(escrow)
         } else {
@@ -116,18 +215,6 @@ pub struct OpenRing {
     pub ring: WrappedRing,
     /// Decrypts this ring, and the rings in commits under the same key certificate.
     pub key: RingKey,
-}
-
-impl EscrowKey {
-    /// Wraps the ring key of a key certificate for this escrow key.
-    pub fn wrap_ring_key(
-        &self,
-        key_certificate: &Signed,
-        key: &RingKey,
-        fill: &mut dyn FnMut(&mut [u8]),
-    ) -> Result<EncryptedBox, DecodeError> {
-        encryption::encrypt_to(&self.0, &hpke_info(key_certificate), &key.0, fill)
-    }
 }
 
 impl OpenRing {

@@ -12,12 +12,12 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 use crate::{
     codec::{self, DecodeError},
     crypto::{
-        encryption::{self, DecryptionKey, EncryptedBox},
+        encryption::{DecryptionKey, EncryptedBox},
         sign::Signed,
     },
     format::{
         commit::CommitBody,
-        escrow::{EscrowKey, OpenRing},
+        escrow::{EscrowRecipient, OpenRing},
         keys::Generation,
         kit::{Ring, RingKey, WrappedRing},
     },
@@ -60,11 +60,11 @@ impl StoredKey {
     /// Encrypts it to a recovery key, for the commits under a key certificate.
     pub fn encrypt(
         &self,
-        to: &EscrowKey,
+        to: &EscrowRecipient,
         key_certificate: &Signed,
         fill: &mut dyn FnMut(&mut [u8]),
     ) -> Result<EncryptedBox, DecodeError> {
-        encryption::encrypt_to(&to.0, &hpke_info(key_certificate), &Zeroizing::new(codec::encode(self)), fill)
+        to.encrypt(&hpke_info(key_certificate), &Zeroizing::new(codec::encode(self)), fill)
     }
 }
 

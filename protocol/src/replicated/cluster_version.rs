@@ -22,7 +22,7 @@
 //! - Level 11: an admin's statement can link a rewritten snapshot to its original. Holds can be released for one series,
 //!   and a policy can exclude a pattern from the job `main` alone. An order to pause is kept until the pause is over.
 //!   The audit trail has shares and changes of escrow, and an admin can end a share.
-//! - Level 12: an admin's statement can list purged snapshots again.
+//! - Level 12: an admin's statement can list purged snapshots again. The ledger keeps an escrow box of each algorithm.
 
 use std::fmt;
 
@@ -76,6 +76,8 @@ pub const SEPARATE_JOBS: u8 = 11;
 pub const ACCESS_AUDIT: u8 = 11;
 /// The level from which an admin can list purged snapshots again that a surviving location still has.
 pub const RELISTING: u8 = 12;
+/// The level from which the ledger keeps a box of each algorithm for an escrow key.
+pub const HYBRID_BOXES: u8 = 12;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

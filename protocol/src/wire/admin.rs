@@ -187,6 +187,13 @@ impl ClientStatus {
     pub const ACTIVITY: u32 = 8;
     /// The extension that has the result of `shares`.
     pub const SHARES: u32 = 36;
+    /// The extension that has the result of `escrow_algorithms`.
+    pub const ESCROW_ALGORITHMS: u32 = 38;
+
+    /// The algorithm of each escrow box of its current ring key. An older orchestrator lists none.
+    pub fn escrow_algorithms(&self) -> Vec<u32> {
+        self.more.read("escrow algorithms", Self::ESCROW_ALGORITHMS).ok().flatten().unwrap_or_default()
+    }
 
     /// The guest key and the expiry of each of its open shares. An older orchestrator lists none.
     pub fn shares(&self) -> Vec<(PublicKey, UnixMillis)> {

@@ -15,7 +15,7 @@ use protocol::{
     crypto::encryption::DecryptionKey,
     failure::Failure,
     format::{
-        escrow::{Escrow, EscrowKey},
+        escrow::Escrow,
         keys::{self, IndexKeys},
     },
     ids::{ClientId, DomainId, Hash, RepositoryId},
@@ -159,14 +159,9 @@ impl ClientConfiguration {
             .collect()
     }
 
-    /// The domain's escrow key, as signed by the root key.
-    pub fn escrow_key(&self) -> Option<EscrowKey> {
-        self.domain.escrow_key(self.records.root())
-    }
-
-    /// The domain's escrow key, with the terms that say whether it is a recovery key.
-    pub fn escrow_terms(&self) -> Option<Escrow> {
-        self.domain.verified_escrow(self.records.root())
+    /// The escrow terms in this or an earlier record of the domain, if the newest root key has signed them.
+    pub fn escrow_terms(&self, record: &Domain) -> Option<Escrow> {
+        record.verified_escrow(self.records.root()).filter(|terms| terms.domain == self.domain.id)
     }
 
     /// The domain's newest generation, capped at the last that the keyset allows.

@@ -4,7 +4,10 @@
 //! to take over the client. Only `control::escrow::EscrowConsent` permits encryption to an escrow key, and
 //! only the root key can turn that into a recovery key, for which commits carry the ring key.
 
-use control::{advice::Cure, escrow::EscrowConsent};
+use control::{
+    advice::Cure,
+    escrow::{EscrowConsent, terms_without_downgrade},
+};
 use env::Env;
 use protocol::{
     codec,
@@ -25,7 +28,7 @@ use protocol::{
 };
 use repo::AuthorKeys;
 
-use crate::{Client, ClientProfile, SnapshotReader as _, configuration::ClientConfiguration};
+use crate::{Client, ClientProfile, SnapshotReader as _, configuration::ClientConfiguration, state::HYBRID_ESCROW};
 
 /// The storages of a client's snapshots.
 pub struct UsedStorages {
@@ -97,13 +100,29 @@ impl Client {
     /// The escrow key that the root key has set for the client's domain.
     #[env::boxed]
     pub async fn requested_escrow_key(&mut self) -> Result<Option<EscrowKey>, Failure> {
-        Ok(self.configure().await?.escrow_key())
+        Ok(self.escrow_terms().await?.map(|terms| terms.key))
     }
 
     /// The domain's escrow key, with the terms that say whether it is a recovery key.
     #[env::boxed]
     pub async fn escrow_terms(&mut self) -> Result<Option<Escrow>, Failure> {
-        Ok(self.configure().await?.escrow_terms())
+        let configuration = self.configure().await?;
+        Ok(self.trusted_escrow_terms(&configuration))
+    }
+
+    /// The domain's escrow terms, unless they are a downgrade from a hybrid key. Pins a newer hybrid key.
+    fn trusted_escrow_terms(&self, configuration: &ClientConfiguration) -> Option<Escrow> {
+        let offered = configuration.escrow_terms(&configuration.domain)?;
+        let pinned = HYBRID_ESCROW.load(&*self.env.disk).and_then(|domain| configuration.escrow_terms(&domain));
+        let is_newer = pinned.as_ref().is_none_or(|pinned| offered.set_at() > pinned.set_at());
+        if offered.is_hybrid()
+            && is_newer
+            && let Err(failure) = HYBRID_ESCROW.write(&*self.env.disk, &configuration.domain)
+        {
+            // A full disk must not stop backups. The next one tries again.
+            tracing::debug!(%failure, "cannot save the domain's hybrid key");
+        }
+        terms_without_downgrade(offered, pinned)
     }
 
     /// Encrypts the ring key for commits, if the domain has a recovery key and this machine has accepted it.
@@ -112,15 +131,17 @@ impl Client {
         configuration: &ClientConfiguration,
         author: &AuthorKeys,
     ) -> Result<Option<EncryptedBox>, Failure> {
-        let Some(terms) = configuration.escrow_terms().filter(|terms| terms.binding().is_some()) else {
+        let Some(terms) = self.trusted_escrow_terms(configuration).filter(|terms| terms.binding().is_some()) else {
             return Ok(None);
         };
         // The user may have changed the consent since this process started.
         let consent =
             ClientProfile::load_enrolled(&*self.env.disk).map_or(self.profile.consent, |(profile, ..)| profile.consent);
-        let Some(escrow_key) = consent.effective_key(Some(terms.key)) else { return Ok(None) };
+        if consent.effective_key(Some(terms.key)).is_none() {
+            return Ok(None);
+        }
         let stored = StoredKey { key: author.ring_key.clone(), name: self.enrollment.name.clone() };
-        Ok(Some(stored.encrypt(&escrow_key, &author.key_certificate, &mut |bytes| self.env.rng.fill(bytes))?))
+        Ok(Some(stored.encrypt(&terms.recipient(), &author.key_certificate, &mut |bytes| self.env.rng.fill(bytes))?))
     }
 
     /// Saves the local user's consent to escrow.
@@ -138,7 +159,7 @@ impl Client {
     #[env::boxed]
     pub async fn deposit_key_ring(&mut self) -> Result<Custody, Failure> {
         let configuration = self.configure().await?;
-        let custody = self.custody(&configuration)?;
+        let custody = self.custody(self.trusted_escrow_terms(&configuration).as_ref())?;
         if self.deposited_custody() != Some(custody) {
             self.send_key_ring(&configuration).await?;
         }
@@ -153,15 +174,15 @@ impl Client {
     /// Signs the key ring and its custody, and sends both to the orchestrators. If the machine consents to escrow, the
     /// ring key is also encrypted to the escrow key.
     pub(crate) async fn send_key_ring(&self, configuration: &ClientConfiguration) -> Result<(), Failure> {
-        let custody = self.custody(configuration)?;
+        let terms = self.trusted_escrow_terms(configuration);
+        let custody = self.custody(terms.as_ref())?;
         let author = self.profile.current_keys().author();
         let client = self.enrollment.client;
         let ring = self.repo_keys(configuration, &client).and_then(|keys| keys.wrapped_ring().cloned());
         let mut ring = ring.map_err(|error| Failure::internal(error.full_message()))?;
-        if let Some(key) = custody.escrow {
-            ring.escrow.push(
-                key.wrap_ring_key(&ring.key_certificate, &author.ring_key, &mut |bytes| self.env.rng.fill(bytes))?,
-            );
+        if let Some(terms) = terms.filter(|_| custody.escrow.is_some()) {
+            let fill = &mut |bytes: &mut [u8]| self.env.rng.fill(bytes);
+            ring.escrow.push(terms.recipient().wrap_ring_key(&ring.key_certificate, &author.ring_key, fill)?);
         }
         let deposition = Deposition { client, ring, custody, more: Default::default() };
         let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));
@@ -172,13 +193,13 @@ impl Client {
 
     /// The state of the client's keys that a deposit declares, such as whether the user has saved the recovery kit and
     /// which escrow key is in effect.
-    fn custody(&self, configuration: &ClientConfiguration) -> Result<Custody, Failure> {
+    fn custody(&self, terms: Option<&Escrow>) -> Result<Custody, Failure> {
         // Reload the profile: the user may have changed the consent or confirmed the kit since this process started.
         let (profile, ..) = ClientProfile::load_enrolled(&*self.env.disk)?;
         Ok(Custody {
             kit_kept: profile.current_keys().is_kit_confirmed()
                 && profile.current_keys().is_same(self.profile.current_keys()),
-            escrow: profile.consent.effective_key(configuration.escrow_key()),
+            escrow: profile.consent.effective_key(terms.map(|terms| terms.key)),
             ownership: profile.consent.ownership,
             generation: self.welcome.newest_generation(),
         })

@@ -22,7 +22,7 @@ use control::{
     upgrade::UpgradeState,
 };
 use env::{Disk, Env, client_files, disk::DiskLockGuard};
-use protocol::{failure::Failure, replicated::SnapshotRecord, time::UnixMillis, wire::RunningRestore};
+use protocol::{failure::Failure, record::Domain, replicated::SnapshotRecord, time::UnixMillis, wire::RunningRestore};
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
@@ -200,6 +200,14 @@ declare! {
         HeldByWriter(BACKUP_LOCK),
         Discard,
         "the next backup reads earlier snapshots to find its series",
+    );
+
+    /// The domain's record with the newest hybrid escrow key that the machine has seen.
+    pub(crate) static HYBRID_ESCROW: StateFile<Domain> = StateFile::new(
+        "hybrid-escrow",
+        Unlocked,
+        Discard,
+        "an older escrow key is accepted until the machine has seen the current one",
     );
 
     /// The part of the last policy that concerns the machine's users.

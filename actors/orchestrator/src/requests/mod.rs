@@ -414,6 +414,10 @@ pub fn client_status(
     if let Some(custody) = ledger.custody(client) {
         status.more.set(wire::ClientStatus::CUSTODY, &custody);
     }
+    if let Some(ring) = ledger.key_ring(client).filter(|ring| !ring.escrow.is_empty()) {
+        let algorithms: Vec<u32> = ring.escrow.iter().map(|sealed| sealed.algorithm).collect();
+        status.more.set(wire::ClientStatus::ESCROW_ALGORITHMS, &algorithms);
+    }
     if status.revoked && !records.is_client_revoked(client) {
         status.more.set(wire::ClientStatus::RECOVERABLE, &());
     }

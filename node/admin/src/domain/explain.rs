@@ -11,6 +11,7 @@ use node_session::{
     terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
+    crypto::encryption,
     format::escrow::EscrowKey,
     record::{Domain, Trust},
     wire::ClientStatus,
@@ -19,6 +20,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::trust_name;
+use crate::escrow::missing_hybrid_key_advice;
 
 /// The most names that a sentence lists. The rest are counted.
 const NAMED_MAX: usize = 8;
@@ -26,6 +28,8 @@ const NAMED_MAX: usize = 8;
 /// Explain who can read what in a domain, and what needs attention.
 ///
 /// In JSON, `behind` lists the members that lack the newest secrets, and `exposed` the revoked clients that have them.
+/// `without_hybrid_key` lists the members that still encrypt their keys with X25519 alone, and `needs_new_keys` the
+/// others whose current keys have been encrypted in that way before.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<DomainExplainReport<'_>>("\
 Example:
@@ -45,12 +49,16 @@ struct DomainExplainReport<'a> {
     escrow: Option<String>,
     /// Whether `escrow` is a recovery key, which reads the storage without the cluster.
     is_recovery_key: bool,
+    /// Whether `escrow` has a hybrid key, which resists a quantum computer.
+    is_hybrid: bool,
     admins: Vec<&'a str>,
     members: Vec<&'a str>,
     in_escrow: Vec<&'a str>,
     in_earlier_escrow: Vec<&'a str>,
     /// Members that use the recovery key, but whose release is too old to let it read the storage.
     needs_cluster: Vec<&'a str>,
+    without_hybrid_key: Vec<&'a str>,
+    needs_new_keys: Vec<&'a str>,
     no_kit: Vec<&'a str>,
     behind: Vec<&'a str>,
     exposed: Vec<&'a str>,
@@ -67,19 +75,22 @@ pub(super) async fn run(args: DomainExplainArgs, output: CommandOutput) -> Resul
     clients.retain(|client| client.enrollment.domain == domain.id);
     clients.sort_by(|a, b| a.enrollment.name.cmp(&b.enrollment.name));
 
-    let escrow = domain.escrow_key(&root);
+    let terms = domain.verified_escrow(&root);
+    let escrow = terms.as_ref().map(|terms| terms.key);
     let mut report = DomainExplainReport {
         name: &domain.name,
         trust: trust_name(domain.trust),
         generation: domain.generation,
         escrow: escrow.map(|key| key.to_string()),
-        is_recovery_key: domain.verified_escrow(&root).is_some_and(|terms| terms.binding().is_some()),
+        is_recovery_key: terms.as_ref().is_some_and(|terms| terms.binding().is_some()),
+        is_hybrid: terms.as_ref().is_some_and(|terms| terms.is_hybrid()),
         admins: keyset.admins.iter().map(|admin| admin.name.as_str()).collect(),
         ..DomainExplainReport::default()
     };
     for client in &clients {
         report.add_to_member_lists(client);
         report.add_to_escrow_lists(client, escrow);
+        report.add_to_hybrid_lists(client, escrow);
     }
     output.result_with_advice(&report, || {
         [access_paragraphs(&report, &domain), advice_paragraphs(&report)].concat().join("\n\n")
@@ -119,6 +130,21 @@ impl<'a> DomainExplainReport<'a> {
         let is_too_old = client.health().is_some_and(|health| !has_recovery_key(&health));
         if self.is_recovery_key && client_key == domain_key && is_too_old {
             self.needs_cluster.push(name);
+        }
+    }
+
+    fn add_to_hybrid_lists(&mut self, client: &'a ClientStatus, domain_key: Option<EscrowKey>) {
+        let algorithms = client.escrow_algorithms();
+        // Without a hybrid key, neither an upgrade nor new keys help.
+        if !self.is_hybrid || client.revoked || !algorithms.contains(&encryption::X25519) {
+            return;
+        }
+        let name = client.enrollment.name.as_str();
+        let uses_domain_key = client.custody().is_some_and(|custody| custody.escrow == domain_key);
+        if uses_domain_key && !algorithms.contains(&encryption::HYBRID) {
+            self.without_hybrid_key.push(name);
+        } else {
+            self.needs_new_keys.push(name);
         }
     }
 }
@@ -162,7 +188,8 @@ fn access_paragraphs(report: &DomainExplainReport<'_>, domain: &Domain) -> Vec<S
             text::escape_controls(&report.admins.join(", "))
         ),
         "Orchestrators know who backed up when, how much, and which chunks machines have in common. The storage \
-         provider sees sizes and times. Neither sees file names or contents, or can test a guess."
+         provider sees sizes, times and numbers of files. Neither sees file names or contents, but sizes can reveal \
+         well-known files."
             .into(),
         "A former member or admin who can read the storage can always test guesses about the data that was stored \
          under the secrets that they knew."
@@ -202,6 +229,24 @@ fn advice_paragraphs(report: &DomainExplainReport<'_>) -> Vec<String> {
             "The recovery key reads these machines only through the cluster, and not from a disk: {}. Upgrade nuthatch \
              on them, and make a backup.",
             name_list(&report.needs_cluster)
+        ));
+    }
+    if report.escrow.is_some() && !report.is_hybrid {
+        advice.push(missing_hybrid_key_advice(report.name, report.is_recovery_key));
+    }
+    if !report.without_hybrid_key.is_empty() {
+        advice.push(format!(
+            "These machines do not use the hybrid key yet, so a future quantum computer could decrypt their backups: \
+             {}. Make a backup on each, with release 0.8.0 or later.",
+            name_list(&report.without_hybrid_key)
+        ));
+    }
+    if !report.needs_new_keys.is_empty() {
+        advice.push(format!(
+            "These machines have encrypted their current keys without the hybrid key, so a future quantum computer \
+             could decrypt their next backups too: {}. Run {} on each, with release 0.8.0 or later.",
+            name_list(&report.needs_new_keys),
+            command!("nuthatch key rotate")
         ));
     }
     if !report.no_kit.is_empty() {

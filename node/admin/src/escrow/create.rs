@@ -20,7 +20,7 @@ use node_session::{
 };
 use protocol::{
     crypto::encryption::DecryptionKey,
-    format::escrow::{EscrowKey, KeyPart, PART},
+    format::escrow::{EscrowRecipient, KeyPart, PART},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -30,6 +30,9 @@ use zeroize::Zeroizing;
 ///
 /// Prints the public key, and splits the private key into parts, with one file for each key holder. Fewer than the
 /// needed number of parts reveal nothing about the key. This command does not need a cluster.
+///
+/// The public key has about 2,000 characters, because it includes a hybrid key that resists a quantum computer. Other
+/// commands name it by a short form, which is `short_key` in JSON.
 ///
 /// With --words, it creates a recovery key instead: fifteen words that recover all machines of a family, and read
 /// their backups from any disk or bucket. On a terminal it shows the words and asks you to type them. It stores them
@@ -61,7 +64,10 @@ pub struct EscrowCreateArgs {
 
 #[derive(Serialize, JsonSchema)]
 struct EscrowCreateReport {
+    /// The public key to give to `escrow set`.
     key: String,
+    /// The form in which other commands show the key.
+    short_key: String,
     parts: Vec<PathBuf>,
     needed: u8,
     /// The words of a recovery key, unless they are in a page.
@@ -80,7 +86,13 @@ pub fn run(args: &EscrowCreateArgs, output: CommandOutput) -> Result<(), CliErro
 fn create_recovery_key(args: &EscrowCreateArgs, output: CommandOutput) -> Result<(), CliError> {
     let page = args.page.as_deref();
     let key = RecoveryKey::generate();
-    let public = key.public.to_string();
+    // Only an admin's machine can go on without asking for the words again. It keeps the hybrid key until then.
+    let home = args.home.path().ok().filter(|home| home.join("cluster.json").is_file());
+    let short_key = key.public.to_string();
+    let public = match home {
+        Some(_) => short_key.clone(),
+        None => EscrowRecipient::of(&key.words.kit().decryption_key()).to_string(),
+    };
     let mut text = public.clone();
     if let Some(path) = page {
         write_secret_file(path, &Zeroizing::new(key.page()?))?;
@@ -90,13 +102,11 @@ fn create_recovery_key(args: &EscrowCreateArgs, output: CommandOutput) -> Result
     } else {
         text = format!("{}\n\n{public}", key.text());
     }
-    // Only an admin's machine can go on without asking for the words again.
-    let home = args.home.path().ok().filter(|home| home.join("cluster.json").is_file());
     if let Some(home) = &home {
         key.save_binding_key(home)?;
     }
     let words = page.is_none().then(|| key.words.words());
-    output.result(EscrowCreateReport { key: public.clone(), parts: Vec::new(), needed: 1, words }, || text);
+    output.result(EscrowCreateReport { key: public.clone(), short_key, parts: Vec::new(), needed: 1, words }, || text);
     output.note(&if home.is_some() {
         format!("Next, on this machine: {}", command!("nuthatch escrow set DOMAIN {}", public).line())
     } else {
@@ -121,16 +131,25 @@ fn create_split_key(args: &EscrowCreateArgs, directory: &Path, output: CommandOu
     }
     std::fs::create_dir_all(directory).map_err(|error| CliError::file("create", directory, &error))?;
     let seed = Zeroizing::new((&OsRandom as &dyn Rng).array::<32>());
-    let key = EscrowKey(DecryptionKey::from_seed(&seed).public());
+    let recipient = EscrowRecipient::of(&DecryptionKey::from_seed(&seed));
+    let key = recipient.key;
     for ((path, share), number) in paths.iter().zip(Sharks(needed).dealer(&*seed)).zip(1..) {
         let part = Zeroizing::new(PART.encode(1, &KeyPart { key, needed, share: (&share).into() }));
         let heading = format!(
             "Part {number} of {count} of a Nuthatch escrow key. Any {needed} can decrypt backups: {}",
             command!("nuthatch escrow recover").as_written().line()
         );
-        write_secret_file(path, &Zeroizing::new(format!("{heading}\n\n{}\n\nPublic key:\n\n{key}\n", *part)))?;
+        let public = format!("Public key:\n\n{recipient}\n\nOther commands show it as:\n\n{key}");
+        write_secret_file(path, &Zeroizing::new(format!("{heading}\n\n{}\n\n{public}\n", *part)))?;
     }
-    output.result(EscrowCreateReport { key: key.to_string(), parts: paths, needed, words: None }, || key.to_string());
+    let report = EscrowCreateReport {
+        key: recipient.to_string(),
+        short_key: key.to_string(),
+        parts: paths,
+        needed,
+        words: None,
+    };
+    output.result(report, || recipient.to_string());
     output.note(&format!(
         "That is the public key. The private key is in {}, in {}; using it takes {needed}. Store the parts \
          separately, and never on a machine that is online.\n\

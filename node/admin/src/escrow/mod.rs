@@ -7,7 +7,9 @@ mod request;
 mod set;
 
 use node_session::{
+    command,
     error::{CliError, CommandExit},
+    keys::custody::key_noun,
     terminal::output::CommandOutput,
 };
 
@@ -32,4 +34,15 @@ pub async fn run(command: EscrowCommand, output: CommandOutput) -> Result<Comman
         EscrowCommand::Recover(args) => recover::run(&args, output)?,
     }
     Ok(CommandExit::Success)
+}
+
+/// The advice for a domain whose key has no hybrid key.
+pub(crate) fn missing_hybrid_key_advice(domain: &str, is_recovery_key: bool) -> String {
+    let step = if is_recovery_key {
+        format!("Run {}, and type its words.", command!("nuthatch escrow set {} --kit-file - --yes", domain))
+    } else {
+        format!("Set the long public key that {} prints.", command!("nuthatch escrow create").as_written())
+    };
+    let noun = key_noun(is_recovery_key);
+    format!("The {noun} has no hybrid key, so a future quantum computer could decrypt the backups. {step}")
 }

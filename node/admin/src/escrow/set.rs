@@ -6,14 +6,21 @@ use node_host::{human, text};
 use node_session::{
     command,
     error::CliError,
-    keys::{custody::key_noun, kit, retired},
+    keys::{
+        custody::key_noun,
+        kit::{self, PreparedRecoveryKey},
+        retired,
+    },
     lookup::choose,
     options::args::RootChangeArgs,
     session::OperatorSession,
     terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
-    format::{escrow::EscrowKey, recovery_key::BindingKey},
+    format::{
+        escrow::{EscrowKey, EscrowRecipient},
+        recovery_key::BindingKey,
+    },
     record::Domain,
     replicated::Ownership,
 };
@@ -33,7 +40,8 @@ const UNAUDITED_READS_STEP: &str = "let the words read every machine that has ac
 ///
 /// A recovery key also reads the machines' backups directly from every storage and copy, which leaves no entry in the
 /// audit log. A key counts as one if `escrow create --words` has just made it here, or if you give its words with
-/// --kit-file. That also turns it on for a recovery key from release 0.4.0 or earlier.
+/// --kit-file. That also turns it on for a recovery key from release 0.4.0 or earlier, and adds the hybrid key, which
+/// resists a quantum computer, to one from release 0.7.0 or earlier.
 ///
 /// This needs the root key. Without --yes, the command only shows a preview.
 #[derive(Debug, clap::Args)]
@@ -47,7 +55,7 @@ pub struct EscrowSetArgs {
     domain: String,
     /// The public key that `escrow create` printed.
     #[arg(required_unless_present_any = ["off", "kit_file"])]
-    key: Option<EscrowKey>,
+    key: Option<EscrowRecipient>,
     /// Set the recovery key whose words are in this file. With `-`, you type them.
     #[arg(long, value_name = "FILE", conflicts_with = "key")]
     kit_file: Option<PathBuf>,
@@ -67,6 +75,8 @@ struct EscrowSetReport<'a> {
     personal: u64,
     /// Whether it is a recovery key, which reads the storage without the cluster.
     is_recovery_key: bool,
+    /// Whether it has a hybrid key, which resists a quantum computer.
+    is_hybrid: bool,
 }
 
 pub async fn run(args: EscrowSetArgs, output: CommandOutput) -> Result<(), CliError> {
@@ -76,27 +86,44 @@ pub async fn run(args: EscrowSetArgs, output: CommandOutput) -> Result<(), CliEr
 /// The request, compared with the domain's present key.
 struct EscrowKeyChange {
     /// None removes the domain's key.
-    new_key: Option<EscrowKey>,
-    /// Makes `new_key` a recovery key.
+    recipient: Option<EscrowRecipient>,
+    /// Makes `recipient` a recovery key.
     binding_key: Option<BindingKey>,
     old_key: Option<EscrowKey>,
     was_recovery_key: bool,
+    was_hybrid: bool,
 }
 
 impl EscrowKeyChange {
     fn new(session: &OperatorSession, args: &EscrowSetArgs, domain: &Domain) -> Result<Self, CliError> {
-        let (key, binding_key) = wanted_key(session, args)?;
+        let (recipient, binding_key) = wanted_key(session, args)?;
         let old = domain.verified_escrow(&session.operator.trust().newest_root());
         let was_recovery_key = old.as_ref().is_some_and(|old| old.binding().is_some());
-        Ok(Self { new_key: key, binding_key, old_key: old.map(|old| old.key), was_recovery_key })
+        let was_hybrid = old.as_ref().is_some_and(|old| old.is_hybrid());
+        Ok(Self { recipient, binding_key, old_key: old.map(|old| old.key), was_recovery_key, was_hybrid })
+    }
+
+    fn new_key(&self) -> Option<EscrowKey> {
+        self.recipient.as_ref().map(|recipient| recipient.key)
+    }
+
+    /// Whether the domain has a hybrid key afterwards.
+    fn is_hybrid(&self) -> bool {
+        let is_given = self.recipient.as_ref().is_some_and(|recipient| recipient.hybrid.is_some());
+        is_given || (self.keeps_key() && self.was_hybrid)
+    }
+
+    /// Whether a hybrid key follows a key without one, for which machines have already encrypted their keys.
+    fn upgrades_to_hybrid(&self) -> bool {
+        self.old_key.is_some() && !self.was_hybrid && self.is_hybrid()
     }
 
     fn keeps_key(&self) -> bool {
-        self.new_key.is_some() && self.new_key == self.old_key
+        self.new_key().is_some() && self.new_key() == self.old_key
     }
 
     fn replaces_key(&self) -> bool {
-        self.new_key.is_some() && self.old_key.is_some() && self.new_key != self.old_key
+        self.new_key().is_some() && self.old_key.is_some() && self.new_key() != self.old_key
     }
 
     /// Whether the domain has a recovery key afterwards.
@@ -120,19 +147,20 @@ async fn set_escrow_key(
     let report = EscrowSetReport {
         acted: args.change.yes,
         domain: &domain.name,
-        key: change.new_key.map(|key| key.to_string()),
+        key: change.new_key().map(|key| key.to_string()),
         company: company_machines,
         personal: members.len() as u64 - company_machines,
         is_recovery_key: change.is_recovery_key(),
+        is_hybrid: change.is_hybrid(),
     };
     if !choose::proceed_or_preview(output, args.change.yes, &describe_steps(&change, &report), &report) {
         return Ok(());
     }
 
     let root = args.change.root.unlock(session)?;
-    match (change.new_key, &change.binding_key) {
+    match (&change.recipient, &change.binding_key) {
         (Some(key), Some(binding_key)) => kit::set_recovery_key(session, &domain.id, key, binding_key, &root).await?,
-        _ => session.operator.set_escrow(&domain.id, change.new_key, &root).await?,
+        _ => session.operator.set_escrow(&domain.id, change.recipient.as_ref(), &root).await?,
     }
     print_result(&change, &report, &copies, output);
     Ok(())
@@ -141,7 +169,7 @@ async fn set_escrow_key(
 fn describe_steps(change: &EscrowKeyChange, report: &EscrowSetReport<'_>) -> Vec<String> {
     let name = text::escape_controls(report.domain);
     let mut would = Vec::new();
-    if change.new_key.is_none() {
+    if change.new_key().is_none() {
         let noun = key_noun(change.was_recovery_key);
         would.push(format!("stop the machines in {name} from encrypting their keys for its {noun}"));
         would.push(format!(
@@ -163,12 +191,15 @@ fn describe_steps(change: &EscrowKeyChange, report: &EscrowSetReport<'_>) -> Vec
     if change.is_recovery_key() {
         would.push(UNAUDITED_READS_STEP.into());
     }
+    if change.upgrades_to_hybrid() {
+        would.push("add a hybrid key, which resists a quantum computer".into());
+    }
     would
 }
 
 fn print_result(change: &EscrowKeyChange, report: &EscrowSetReport<'_>, copies: &[String], output: CommandOutput) {
     let name = text::escape_controls(report.domain);
-    output.result(report, || match change.new_key {
+    output.result(report, || match change.new_key() {
         Some(_) => format!(
             "Set the {} of {name}. {} shows which machines use it.",
             key_noun(change.is_recovery_key()),
@@ -181,6 +212,15 @@ fn print_result(change: &EscrowKeyChange, report: &EscrowSetReport<'_>, copies: 
             "The words read a machine from a disk or bucket once that has the machine's next backup. No log records \
              such a read. Machines with release 0.4.0 or earlier must be upgraded first.",
         );
+    }
+    if change.upgrades_to_hybrid() {
+        output.note(&format!(
+            "The hybrid key protects a machine's later backups once the machine has new keys. Run {} on each, with \
+             release 0.8.0 or later. Earlier backups stay exposed to a future quantum computer.",
+            command!("nuthatch key rotate").as_written()
+        ));
+    } else if change.recipient.is_some() && !change.is_hybrid() {
+        output.note(&super::missing_hybrid_key_advice(report.domain, change.is_recovery_key()));
     }
     if change.replaces_key() {
         output.note(&format!(
@@ -196,13 +236,14 @@ fn print_result(change: &EscrowKeyChange, report: &EscrowSetReport<'_>, copies: 
 fn wanted_key(
     session: &OperatorSession,
     args: &EscrowSetArgs,
-) -> Result<(Option<EscrowKey>, Option<BindingKey>), CliError> {
-    match (&args.kit_file, args.key) {
-        (Some(file), _) => {
-            let (words, public) = kit::read_recovery_key(file)?;
-            Ok((Some(public), Some(BindingKey::of(&words))))
-        }
-        (None, Some(key)) => Ok((Some(key), kit::prepared_binding_key(session, &key)?)),
-        (None, None) => Ok((None, None)),
-    }
+) -> Result<(Option<EscrowRecipient>, Option<BindingKey>), CliError> {
+    let prepared = match (&args.kit_file, &args.key) {
+        (Some(file), _) => Some(PreparedRecoveryKey::of(&kit::read_recovery_key(file)?.0)),
+        (None, Some(given)) => kit::prepared_recovery_key(session, &given.key)?,
+        (None, None) => None,
+    };
+    Ok(match prepared {
+        Some(prepared) => (Some(prepared.recipient), Some(prepared.binding_key)),
+        None => (args.key.clone(), None),
+    })
 }

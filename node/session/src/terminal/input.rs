@@ -18,7 +18,7 @@ use crate::error::CliError;
 
 /// The size limit for tokens, passphrases, credentials and configurations, which are read whole.
 const INPUT_BYTES_MAX: u64 = 64 << 10;
-/// The size limit for escrow files, which have about two kilobytes for each client of a cluster.
+/// The size limit for escrow files, which have about five kilobytes for each client of a cluster.
 const LONG_FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// A whole small file.

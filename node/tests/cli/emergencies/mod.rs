@@ -3,6 +3,7 @@
 pub mod attestation;
 pub mod former_identities;
 mod guided;
+pub mod hybrid_key;
 pub mod last_state;
 mod lockout;
 pub mod lost_machine;

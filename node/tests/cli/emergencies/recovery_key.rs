@@ -13,7 +13,7 @@ use protocol::{
     crypto::sign::Signer,
     format::{
         commit::{CommitBody, CommitObject},
-        escrow::OpenRing,
+        escrow::{EscrowRecipient, OpenRing},
         kit::{KeyCertificate, Kit, Ring},
         recovery_key::{RecoveryKeyUnlocker, StoredKey},
     },
@@ -35,7 +35,7 @@ use crate::{
     },
 };
 
-const LOCATION: &str = "storage/objects/buckets/bucket/fleet";
+pub const LOCATION: &str = "storage/objects/buckets/bucket/fleet";
 
 /// Gives the domain a recovery key, whose words are then in the file `words`.
 pub fn set_recovery_key(fleet: &Fleet) -> String {
@@ -152,6 +152,34 @@ fn a_key_that_was_set_as_an_escrow_key_reads_no_location_until_the_root_turns_th
     assert_eq!(count(&read(&fleet, "words", &["snapshot", "list"])), 2);
 }
 
+#[test]
+#[ignore = "variation"]
+fn a_lost_machines_kit_skips_packs_under_later_keys_without_a_warning() {
+    let mut fleet = Fleet::ready();
+    for name in ["lost", "other"] {
+        fleet.enroll(name, &fleet.token(&[])).well();
+    }
+    put(&fleet.path("source/letter"), &"dear\n".repeat(1000));
+    fleet.back_up("lost").well();
+    put(&fleet.path("kit"), &words(&fleet, "lost"));
+    fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
+    put(&fleet.path("later/note"), &"later\n".repeat(1000));
+    fleet.client("other", &["snapshot", "create", &fleet.file("later")]).well();
+    fleet.orchestrator.kill();
+    // A prune leaves the same state: no index object that the kit can read knows the chunks.
+    for path in files_below(&fleet.path(LOCATION).join("domain")) {
+        if path.parent().unwrap().ends_with("index") {
+            fs::remove_file(path).unwrap();
+        }
+    }
+
+    let restored = read(&fleet, "kit", &["restore", "latest", &fleet.file("back")]);
+    restored.well();
+    fleet.assert_restored("source", "back");
+    assert!(restored.stderr.contains("searching the table of contents"), "{restored:?}");
+    assert!(!restored.stderr.contains("cannot read a pack's table"), "{restored:?}");
+}
+
 /// Stores a successor of a commit under keys of the forger's own, with this key ring. Returns its snapshot id.
 fn forge(fleet: &Fleet, words: &KitWords, real: &CommitBody, client: ClientId, ring: &Ring) -> String {
     let kit = Kit::new([2; 16]);
@@ -160,7 +188,8 @@ fn forge(fleet: &Fleet, words: &KitWords, real: &CommitBody, client: ClientId, r
     let key_certificate = kit.issue_next_certificate(&last, signer.public(), &kit);
     let certificate = KeyCertificate::verify(&key_certificate).unwrap();
     let stored = StoredKey { key: kit.ring_key(&certificate).unwrap(), name: "forged".into() };
-    let sealed = stored.encrypt(&words.escrow_key().unwrap(), &key_certificate, &mut |bytes| bytes.fill(3)).unwrap();
+    let recipient = EscrowRecipient::of(&words.kit().decryption_key());
+    let sealed = stored.encrypt(&recipient, &key_certificate, &mut |bytes| bytes.fill(3)).unwrap();
     let ring = Blob(certificate.wrap_ring(&stored.key, ring));
     let lease = LeaseId { index: real.lease.index + 1, ..real.lease };
     let body = CommitBody { client, lease, sequence: 2, key_certificate, ring, ..real.clone() };

@@ -7,6 +7,7 @@ use std::{
     fs,
     os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
     path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use data_encoding::HEXLOWER;
@@ -29,12 +30,18 @@ const HOST_0_3_0: &str = "127.78.0.2";
 const HOST_0_4_0: &str = "127.78.0.3";
 const HOST_0_5_0: &str = "127.78.0.4";
 const HOST_0_6_0: &str = "127.78.0.5";
-const HOST_0_7_0: &str = "127.78.0.6";
+pub const HOST_0_7_0: &str = "127.78.0.6";
+
+/// Makes the tests that listen on `HOST_0_7_0` take turns.
+pub fn lock_host_0_7_0() -> MutexGuard<'static, ()> {
+    static IN_USE: Mutex<()> = Mutex::new(());
+    IN_USE.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// An unpacked sample.
-struct Sample {
+pub struct Sample {
     dir: TempDir,
-    snapshots: Vec<Value>,
+    pub snapshots: Vec<Value>,
     /// Whether a restore must bring extended attributes back, which not every file system can store.
     compares_xattrs: bool,
 }
@@ -44,7 +51,7 @@ impl Sample {
         Self::named(&format!("format-{format}"))
     }
 
-    fn named(name: &str) -> Self {
+    pub fn named(name: &str) -> Self {
         let archive = format!("{}/tests/samples/{name}.tar.zst", env!("CARGO_MANIFEST_DIR"));
         let dir = tempfile::tempdir().unwrap();
         tar::Archive::new(zstd::Decoder::new(fs::File::open(archive).unwrap()).unwrap()).unpack(&dir).unwrap();
@@ -56,12 +63,12 @@ impl Sample {
         Self { compares_xattrs: true, ..self }
     }
 
-    fn file(&self, name: &str) -> String {
+    pub fn file(&self, name: &str) -> String {
         self.dir.path().join(name).to_str().unwrap().to_owned()
     }
 
     /// Runs a command in the sample's directory.
-    fn run(&self, line: &str) -> Done {
+    pub fn run(&self, line: &str) -> Done {
         run(nuthatch().current_dir(&self.dir).args(split_line(line)).arg("--json"))
     }
 
@@ -70,7 +77,7 @@ impl Sample {
     }
 
     /// Starts the storage, the copy and the orchestrator of a release's sample.
-    fn start_release(&self, host: &str) -> [Node; 3] {
+    pub fn start_release(&self, host: &str) -> [Node; 3] {
         let storage = self.start_storage(&format!("{host}:19300"));
         let copy = self.serve("copy", &format!("{host}:19301"));
         let orchestrator = self.start_orchestrator(&format!("{host}:17300"));
@@ -109,7 +116,7 @@ impl Sample {
 
     /// Fails unless `target` holds exactly the files of a snapshot.
     #[track_caller]
-    fn assert_restored(&self, number: usize, target: &Path) {
+    pub fn assert_restored(&self, number: usize, target: &Path) {
         let root = target.join(SOURCE);
         let expected = self.snapshots[number]["files"].as_object().unwrap();
         let paths = paths_below(&root);
@@ -334,6 +341,7 @@ fn release_0_6_0_is_recovered_and_pruned_and_finishes_its_erasure() {
 
 #[test]
 fn release_0_7_0_is_recovered_and_pruned_and_keeps_the_links_of_its_erasure() {
+    let _host = lock_host_0_7_0();
     let (sample, _nodes) = assert_recovered_and_pruned("release-0.7.0", HOST_0_7_0);
     let ids: Value = serde_json::from_slice(&fs::read(sample.file("erased.json")).unwrap()).unwrap();
 

@@ -20,10 +20,11 @@ fn offline(fleet: &Fleet, args: &[&str]) -> Done {
     run(nuthatch().env("HOME", "/nowhere").current_dir(fleet.path("")).arg("escrow").args(args).arg("--json"))
 }
 
-/// Creates an escrow key, split into three parts in `directory`, of which two are needed.
-fn key(fleet: &Fleet, directory: &str) -> String {
+/// Creates an escrow key, split into three parts in `directory`, of which two are needed. Returns the public
+/// key, and the short form in which other commands show it.
+fn key(fleet: &Fleet, directory: &str) -> [String; 2] {
     let made = offline(fleet, &["create", "--parts", "3", "--needed", "2", "--output", directory]).well();
-    made["key"].as_str().unwrap().to_owned()
+    ["key", "short_key"].map(|name| made[name].as_str().unwrap().to_owned())
 }
 
 fn join(fleet: &Fleet, name: &str, owner: &str) -> Value {
@@ -39,11 +40,15 @@ fn escrow_of(fleet: &Fleet, name: &str) -> Value {
 #[test]
 fn two_of_three_escrow_parts_decrypt_backups_but_cannot_act_as_the_client() {
     let fleet = Fleet::ready();
-    let (key, _) = (key(&fleet, "parts"), key(&fleet, "others"));
+    key(&fleet, "others");
+    let [public, key] = key(&fleet, "parts");
     join(&fleet, "a", "company");
     put(&fleet.path("source/file"), "first\n");
     assert_eq!(fleet.back_up("a").well()["in_escrow"], false);
-    fleet.rooted(&["escrow", "set", "laptops", &key, "--yes"]).well();
+    let set = |key: &str| fleet.rooted(&["escrow", "set", "laptops", key, "--yes"]).well()["is_hybrid"].clone();
+    assert_eq!(set(&key), false, "the short form lacks the hybrid key");
+    assert_eq!(set(&public), true);
+    assert_eq!(set(&key), true, "the short form does not take it away");
     assert_eq!(fleet.back_up("a").well()["in_escrow"], true);
     // Its keys change, and the domain's.
     let kit = words(&fleet, "a");
@@ -75,15 +80,15 @@ fn two_of_three_escrow_parts_decrypt_backups_but_cannot_act_as_the_client() {
 #[ignore = "variation"]
 pub fn personal_machine_uses_an_escrow_key_only_with_consent() {
     let fleet = Fleet::ready();
-    let first = key(&fleet, "first");
-    let second = key(&fleet, "second");
+    let [first_public, first] = key(&fleet, "first");
+    let [second_public, second] = key(&fleet, "second");
     put(&fleet.path("source/file"), "content\n");
     let token = fleet.token(&[]);
     assert_eq!(fleet.enroll("early", &token).well()["escrow"], Value::Null);
     join(&fleet, "firms", "company");
-    let shown = fleet.rooted(&["escrow", "set", "laptops", &first]).well();
+    let shown = fleet.rooted(&["escrow", "set", "laptops", &first_public]).well();
     assert_eq!((&shown["acted"], &shown["company"], &shown["personal"]), (&json!(false), &json!(1), &json!(1)));
-    fleet.rooted(&["escrow", "set", "laptops", &first, "--yes"]).well();
+    fleet.rooted(&["escrow", "set", "laptops", &first_public, "--yes"]).well();
     assert_eq!(join(&fleet, "late", "personal")["escrow"], json!(first));
     // A script that sets machines up runs again.
     fleet.enroll("early", &token).well();
@@ -96,7 +101,7 @@ pub fn personal_machine_uses_an_escrow_key_only_with_consent() {
     );
 
     // Consent at enrollment covers only the escrow key of that time.
-    fleet.rooted(&["escrow", "set", "laptops", &second, "--yes"]).well();
+    fleet.rooted(&["escrow", "set", "laptops", &second_public, "--yes"]).well();
     let in_escrow = || fleet.operator(&["domain", "explain", "laptops"]).well()["in_escrow"].clone();
     assert_eq!(in_escrow(), json!([]), "no machine has the second key yet");
     let concerns = |name: &str| fleet.operator(&["client", "show", name]).well()["concerns"].to_string();

@@ -4,7 +4,7 @@ use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed},
     format::{
-        escrow::{self, Escrow, EscrowKey, KeyPart, OpenRing},
+        escrow::{self, Escrow, EscrowKey, EscrowRecipient, KeyPart, OpenRing},
         kit::WrappedRing,
     },
     ids::*,
@@ -35,7 +35,8 @@ fn escrow_key() -> EscrowKey {
 
 pub fn ring() -> WrappedRing {
     let key_certificate = key_certificate(&keys());
-    let escrow = vec![escrow_key().wrap_ring_key(&key_certificate, &kit().first_ring_key(), &mut fill).unwrap()];
+    let recipient = EscrowRecipient::from(escrow_key());
+    let escrow = vec![recipient.wrap_ring_key(&key_certificate, &kit().first_ring_key(), &mut fill).unwrap()];
     WrappedRing { key_certificate, ring: Blob(vec![0xa1; 3]), escrow }
 }
 

@@ -7,7 +7,7 @@ use actors_operator::{ExpectedMarker, Operator};
 use anyhow::{Context, ensure};
 use protocol::{
     crypto::{encryption::DecryptionKey, sign::Signer},
-    format::escrow::{EscrowKey, OpenRing},
+    format::escrow::{EscrowRecipient, OpenRing},
     ids::{ClientId, SnapshotId},
     record::{Admin, Domain, StorageCredential},
     share::ShareToken,
@@ -107,9 +107,9 @@ async fn begin(me: &Player<Script>) -> anyhow::Result<()> {
 
 async fn ask_for_escrow(me: &Player<Script>, operator: &Operator, home: &Home, domain: &Domain) -> anyhow::Result<()> {
     me.until(|script| script.clients.len() == 3).await;
-    let key = EscrowKey(Keys::of(me).escrow.public());
+    let key = EscrowRecipient::of(&Keys::of(me).escrow);
     let root = home.root();
-    Ok(me.decide(|| operator.set_escrow(&domain.id, Some(key), &root)).await?)
+    Ok(me.decide(|| operator.set_escrow(&domain.id, Some(&key), &root)).await?)
 }
 
 /// Revokes a member, then rotates the domain's secrets, the root key and the storage credential.

@@ -68,8 +68,8 @@ fn tenure(number: u64, first_secret: u8, own: &[(u32, u8)]) -> Tenure {
         more: Default::default(),
     };
     let mut ring = WrappedRing::new(signed, &certificate, &key, &ring);
-    let escrow_key = recovery_key().escrow_key().unwrap();
-    ring.escrow.push(escrow_key.wrap_ring_key(&ring.key_certificate, &key, &mut |bytes| bytes.fill(1)).unwrap());
+    let recipient = protocol::format::escrow::EscrowRecipient::of(&recovery_key().kit().decryption_key());
+    ring.escrow.push(recipient.wrap_ring_key(&ring.key_certificate, &key, &mut |bytes| bytes.fill(1)).unwrap());
     let keys = ClientKeys { tls: PublicKey([1; 32]), commit, sealing: EncryptionKey([2; 32]) };
     Tenure { number, keys, kit: kit.public_keys(), ring: Some(ring) }
 }

@@ -6,7 +6,7 @@
 //! Invariant: only a client's recovery kit or an admin's recovery token can replace its keys, with consecutively
 //! numbered key certificates. Old keys then serve only to verify old signatures. A compromised machine can add to its
 //! deposits but not overwrite them: the first ring of each certificate is kept, and so is the first box for an escrow
-//! key.
+//! key and an algorithm.
 
 use std::sync::Arc;
 
@@ -72,6 +72,12 @@ fn check_signed_by_kit(
     Ok(())
 }
 
+/// Whether a deposited box repeats a stored one. Another algorithm makes it new, because admins must see that a client
+/// has started or stopped using the hybrid key.
+fn is_repeated_box(stored: &EncryptedBox, deposited: &EncryptedBox, version: u8) -> bool {
+    stored.to == deposited.to && (version < cluster_version::HYBRID_BOXES || stored.algorithm == deposited.algorithm)
+}
+
 fn check_statement_len(what: &str, signed: &Signed) -> Result<(), Failure> {
     if signed.body.len() <= limits::DEPOSITION_BYTES_MAX {
         Ok(())
@@ -101,7 +107,8 @@ impl Ledger {
     /// Stores a client's key ring and custody state.
     pub(in crate::ledger) fn deposit_key_ring(&mut self, signed: &Signed) -> Result<(), Failure> {
         let Some(Deposition { client, ring, custody, .. }) = self.check_deposition(signed)? else { return Ok(()) };
-        if self.cluster_version() >= cluster_version::ACCESS_AUDIT {
+        let version = self.cluster_version();
+        if version >= cluster_version::ACCESS_AUDIT {
             self.record_escrow_change(client, custody, signed)?;
         }
         let client_state = self.enrolled_client_mut(&client)?;
@@ -112,7 +119,7 @@ impl Ledger {
         let kept = &mut client_state.current_tenure_mut().ring;
         let boxes = &mut kept.get_or_insert(WrappedRing { key_certificate, ring, escrow: Vec::new() }).escrow;
         for sealed in escrow {
-            if boxes.iter().all(|existing| existing.to != sealed.to) {
+            if !boxes.iter().any(|existing| is_repeated_box(existing, &sealed, version)) {
                 boxes.push(sealed);
             }
         }
@@ -171,8 +178,9 @@ impl Ledger {
         }
 
         let is_same = |stored: Custody| stored == Custody { kit_kept: custody.kit_kept || stored.kit_kept, ..*custody };
+        let version = self.cluster_version();
         let has_boxes = |stored_ring: &WrappedRing| {
-            ring.escrow.iter().all(|new| stored_ring.escrow.iter().any(|old| old.to == new.to))
+            ring.escrow.iter().all(|new| stored_ring.escrow.iter().any(|old| is_repeated_box(old, new, version)))
         };
         let is_known = self.custody(client).is_some_and(is_same) && self.key_ring(client).is_some_and(has_boxes);
         Ok((!is_known).then_some(deposition))

@@ -11,7 +11,10 @@ use protocol::{
 };
 
 use super::*;
-use crate::{CallerRole, RecordSet, testing::raise};
+use crate::{
+    CallerRole, RecordSet,
+    testing::{raise, raise_to},
+};
 
 /// The kit that all test clients use, and a second one.
 pub(super) const KITS: [Kit; 2] = [Kit([5; 32]), Kit([6; 32])];
@@ -53,15 +56,18 @@ pub(super) struct Deposit {
     content: u8,
     /// The escrow key for which it has a box.
     escrow: Option<u8>,
+    /// The algorithm of that box.
+    algorithm: u32,
     ownership: Ownership,
 }
 
-pub(super) const FIRST_DEPOSIT: Deposit = Deposit { by: 0, content: 1, escrow: None, ownership: Ownership::Personal };
+pub(super) const FIRST_DEPOSIT: Deposit =
+    Deposit { by: 0, content: 1, escrow: None, algorithm: 1, ownership: Ownership::Personal };
 
-pub(super) fn deposit(Deposit { by, content, escrow, ownership }: Deposit) -> Command {
+pub(super) fn deposit(Deposit { by, content, escrow, algorithm, ownership }: Deposit) -> Command {
     let escrow = escrow.map(|key| EscrowKey(EncryptionKey([key; 32])));
     let sealed =
-        |key: EscrowKey| EncryptedBox { algorithm: 1, to: key.0, encapsulated: Vec::new(), ciphertext: vec![content] };
+        |key: EscrowKey| EncryptedBox { algorithm, to: key.0, encapsulated: Vec::new(), ciphertext: vec![content] };
     let ring =
         WrappedRing { escrow: escrow.map(sealed).into_iter().collect(), ..ring(key_certificate(&keys(0)), content) };
     let custody = Custody { escrow, ownership, kit_kept: content == 1, ..Custody::default() };
@@ -184,6 +190,21 @@ fn stolen_machine_cannot_overwrite_its_deposits() {
     let changes = ledger.urgent_changes();
     decide(&mut ledger, deposit(Deposit { content: 3, escrow: Some(19), ..FIRST_DEPOSIT })).unwrap();
     assert_eq!(ledger.urgent_changes(), changes, "nothing is new in it");
+}
+
+#[test]
+fn the_first_box_of_each_algorithm_is_kept_from_version_12() {
+    let version_12 = protocol::replicated::cluster_version::HYBRID_BOXES;
+    for (version, expected) in [(version_12 - 1, &[(2, 1)][..]), (version_12, &[(2, 1), (1, 2)])] {
+        let mut ledger = enrolled(1);
+        raise_to(&mut ledger, version);
+        for (algorithm, content) in [(2, 1), (1, 2), (2, 3), (1, 4)] {
+            decide(&mut ledger, deposit(Deposit { algorithm, content, escrow: Some(1), ..FIRST_DEPOSIT })).unwrap();
+        }
+        let boxes = &ledger.key_ring(&client(0)).unwrap().escrow;
+        let kept: Vec<_> = boxes.iter().map(|sealed| (sealed.algorithm, sealed.ciphertext[0])).collect();
+        assert_eq!(kept, expected);
+    }
 }
 
 #[test]

@@ -1,37 +1,79 @@
-//! Carries the binding key of a new recovery key to the command that sets it for a domain.
+//! Carries the binding key and the hybrid key of a new recovery key to the command that sets it for a domain.
 //!
-//! The words are shown once and the key is set later, by its public half. Until then its binding key waits in the
-//! operator's directory. It decrypts nothing.
+//! The words are shown once and the key is set later, by its public X25519 half. Until then its binding key and its
+//! public hybrid key wait in the operator's directory. They decrypt nothing.
 
 use std::{io, path::Path};
 
 use node_host::os;
 use protocol::{
-    crypto::sign::Signer,
-    format::{escrow::EscrowKey, recovery_key::BindingKey},
+    codec::blob::Blob,
+    crypto::{encryption::HybridKey, sign::Signer},
+    format::{
+        escrow::{EscrowKey, EscrowRecipient},
+        recovery_key::BindingKey,
+    },
     ids::DomainId,
+    kit_words::KitWords,
 };
 use zeroize::Zeroizing;
 
 use super::RecoveryKey;
 use crate::{command, error::CliError, session::OperatorSession, terminal::output::write_secret_file};
 
+/// The parts of a recovery key that a domain needs.
+pub struct PreparedRecoveryKey {
+    /// Its public halves.
+    pub recipient: EscrowRecipient,
+    /// The key with which it vouches for a domain.
+    pub binding_key: BindingKey,
+}
+
+impl PreparedRecoveryKey {
+    /// Derives them from the words.
+    pub fn of(words: &KitWords) -> Self {
+        Self { recipient: EscrowRecipient::of(&words.kit().decryption_key()), binding_key: BindingKey::of(words) }
+    }
+
+    /// The binding key and then the hybrid key, in hexadecimal.
+    fn encode(&self) -> Zeroizing<String> {
+        let hybrid = self.recipient.hybrid.as_ref().map_or(&[][..], |hybrid| &hybrid.0.0[..]);
+        let bytes = Zeroizing::new([&self.binding_key.0[..], hybrid].concat());
+        Zeroizing::new(data_encoding::HEXLOWER.encode(&bytes))
+    }
+
+    fn decode(key: EscrowKey, text: &[u8]) -> Option<Self> {
+        let bytes = Zeroizing::new(data_encoding::HEXLOWER.decode(text).ok()?);
+        let (binding_key, hybrid) = bytes.split_first_chunk()?;
+        let hybrid = match hybrid.len() {
+            // A release before 0.8.0 has written the file.
+            0 => None,
+            HybridKey::LEN => Some(HybridKey(Blob(hybrid.to_vec()))),
+            _ => return None,
+        };
+        Some(Self { recipient: EscrowRecipient { key, hybrid }, binding_key: BindingKey(*binding_key) })
+    }
+}
+
 fn binding_key_file_name(key: &EscrowKey) -> String {
     format!("new-recovery-key-{}", data_encoding::HEXLOWER.encode(&key.0.0[..8]))
 }
 
 impl RecoveryKey {
-    /// Saves the binding key in the operator's directory, which is created if it is missing.
+    /// Saves the binding key and the hybrid key in the operator's directory, which is created if it is missing.
     pub fn save_binding_key(&self, home: &Path) -> Result<(), CliError> {
         let created = std::fs::create_dir_all(home).and_then(|()| os::make_dir_private(home));
         created.map_err(|error| CliError::file("create", home, &error))?;
-        let text = Zeroizing::new(data_encoding::HEXLOWER.encode(&BindingKey::of(&self.words).0));
+        let text = PreparedRecoveryKey::of(&self.words).encode();
         write_secret_file(&home.join(binding_key_file_name(&self.public)), &text)
     }
 }
 
-/// The binding key that [`RecoveryKey::save_binding_key`] has saved for this public key, if any.
-pub fn prepared_binding_key(session: &OperatorSession, key: &EscrowKey) -> Result<Option<BindingKey>, CliError> {
+/// The keys that [`RecoveryKey::save_binding_key`] has saved for this public key, if any.
+pub fn prepared_recovery_key(
+    session: &OperatorSession,
+    key: &EscrowKey,
+) -> Result<Option<PreparedRecoveryKey>, CliError> {
     let name = binding_key_file_name(key);
     let path = Path::new(&session.home.location()).join(&name);
     let text = match session.env().disk.read(&name) {
@@ -39,14 +81,13 @@ pub fn prepared_binding_key(session: &OperatorSession, key: &EscrowKey) -> Resul
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(CliError::file("read", &path, &error)),
     };
-    let bytes = data_encoding::HEXLOWER.decode(&text).ok().and_then(|bytes| bytes.try_into().ok());
     let damaged = || {
         CliError::invalid(format!("{} is damaged", path.display())).hint(format!(
             "Type the recovery key instead: {}",
             command!("nuthatch escrow set DOMAIN --kit-file -").line()
         ))
     };
-    bytes.map(|bytes| Some(BindingKey(bytes))).ok_or_else(damaged)
+    PreparedRecoveryKey::decode(*key, &text).map(Some).ok_or_else(damaged)
 }
 
 /// Sets a domain's key: as a recovery key if it was prepared here, and otherwise as an escrow key.
@@ -56,9 +97,9 @@ pub async fn set_escrow_key(
     key: EscrowKey,
     root: &Signer,
 ) -> Result<(), CliError> {
-    match prepared_binding_key(session, &key)? {
-        Some(binding_key) => set_recovery_key(session, domain, key, &binding_key, root).await,
-        None => Ok(session.operator.set_escrow(domain, Some(key), root).await?),
+    match prepared_recovery_key(session, &key)? {
+        Some(prepared) => set_recovery_key(session, domain, &prepared.recipient, &prepared.binding_key, root).await,
+        None => Ok(session.operator.set_escrow(domain, Some(&key.into()), root).await?),
     }
 }
 
@@ -67,12 +108,12 @@ pub async fn set_escrow_key(
 pub async fn set_recovery_key(
     session: &OperatorSession,
     domain: &DomainId,
-    key: EscrowKey,
+    recipient: &EscrowRecipient,
     binding_key: &BindingKey,
     root: &Signer,
 ) -> Result<(), CliError> {
-    session.operator.set_recovery_key(domain, key, binding_key, root).await?;
-    let name = binding_key_file_name(&key);
+    session.operator.set_recovery_key(domain, recipient, binding_key, root).await?;
+    let name = binding_key_file_name(&recipient.key);
     match session.env().disk.remove(&name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(CliError::file("delete", &Path::new(&session.home.location()).join(name), &error))

@@ -74,7 +74,8 @@ fn read_named_openers(path: &Path, what: &str) -> Result<Vec<RingOpener>, CliErr
 fn read_unless_terminal(path: &Path) -> Result<Option<Zeroizing<String>>, CliError> {
     if path != Path::new("-") {
         input::warn_if_not_private(path);
-        return input::read_file(path).map(Some);
+        // A file from escrow has about five kilobytes for each set of keys.
+        return input::read_long_file(path).map(Some);
     }
     if io::stdin().is_terminal() { Ok(None) } else { input::read_stdin("").map(Some) }
 }

@@ -13,7 +13,7 @@ use node_host::human;
 use protocol::kit_words::KitWords;
 
 pub use self::{
-    binding::{prepared_binding_key, set_escrow_key, set_recovery_key},
+    binding::{PreparedRecoveryKey, prepared_recovery_key, set_escrow_key, set_recovery_key},
     input::{is_stdin_on_disk_of, prompt_for_words_or_skip, read, read_for_token, read_openers, read_recovery_key},
     page::{page, page_body},
     recovery_key::RecoveryKey,
