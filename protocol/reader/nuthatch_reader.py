@@ -684,8 +684,8 @@ class Restore:
                     require(sys.platform == "linux", "this program restores attributes only on Linux")
                     os.setxattr(path, name, value, follow_symlinks=False)
             if entry.kind != SYMLINK:
-                # Without its owner, a file must not be setuid or setgid.
-                os.chmod(path, entry.mode if is_root else entry.mode & 0o1777)
+                # No file becomes setuid or setgid: on this machine, its numeric owner may be another account.
+                os.chmod(path, entry.mode if is_root and entry.kind == DIRECTORY else entry.mode & 0o1777)
             os.utime(path, ns=(entry.mtime_ns, entry.mtime_ns), follow_symlinks=False)
 
 

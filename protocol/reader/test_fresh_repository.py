@@ -94,7 +94,11 @@ class FreshRepository(ReaderTest):
 
     def back_up(self, client: str, directory: str) -> str:
         snapshot: str = self.run_program(f"backup {self.root / directory}", client)["snapshot"]
-        self.expected[snapshot] = self.root / directory, describe(self.root / directory)
+        files = describe(self.root / directory)
+        for file in files.values():
+            if not stat.S_ISDIR(file["mode"]):
+                file["mode"] &= ~(stat.S_ISUID | stat.S_ISGID)  # The reader drops them.
+        self.expected[snapshot] = self.root / directory, files
         return snapshot
 
     def assert_restores(self, kit: str, snapshot: str) -> Path:

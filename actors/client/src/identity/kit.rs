@@ -75,6 +75,19 @@ pub async fn confirm_and_erase(env: &Env, kits: &[KitWords]) -> Result<(), Failu
     ClientProfile::change(env, erase_kits).await
 }
 
+/// The terms that a machine follows if a former root key has signed `pinned`.
+///
+/// A rotation signs the domain's terms again, even if an admin has brought back older ones. The pin therefore still
+/// refuses those, or adds its hybrid key to them. It decides nothing else, because the former key may have been stolen.
+fn terms_after_root_rotation(offered: Escrow, pinned: Option<Escrow>) -> Option<Escrow> {
+    let pinned = pinned.filter(|pinned| pinned.cluster == offered.cluster && pinned.domain == offered.domain);
+    let recipient = terms_without_downgrade(offered.clone(), pinned)?.recipient();
+    Some(match &recipient.hybrid {
+        Some(hybrid) => offered.with_hybrid_key(hybrid),
+        None => offered,
+    })
+}
+
 impl Client {
     /// The client's persistent profile.
     pub fn profile(&self) -> &ClientProfile {
@@ -113,7 +126,8 @@ impl Client {
     /// The domain's escrow terms, unless they are a downgrade from a hybrid key. Pins a newer hybrid key.
     fn trusted_escrow_terms(&self, configuration: &ClientConfiguration) -> Option<Escrow> {
         let offered = configuration.escrow_terms(&configuration.domain)?;
-        let pinned = HYBRID_ESCROW.load(&*self.env.disk).and_then(|domain| configuration.escrow_terms(&domain));
+        let pinned_record = HYBRID_ESCROW.load(&*self.env.disk);
+        let pinned = pinned_record.as_ref().and_then(|domain| configuration.escrow_terms(domain));
         let is_newer = pinned.as_ref().is_none_or(|pinned| offered.set_at() > pinned.set_at());
         if offered.is_hybrid()
             && is_newer
@@ -122,7 +136,11 @@ impl Client {
             // A full disk must not stop backups. The next one tries again.
             tracing::debug!(%failure, "cannot save the domain's hybrid key");
         }
-        terms_without_downgrade(offered, pinned)
+        if pinned.is_some() {
+            return terms_without_downgrade(offered, pinned);
+        }
+        // The signature was checked before the record was pinned, against the root key of that time.
+        terms_after_root_rotation(offered, pinned_record.and_then(|domain| domain.unverified_escrow()))
     }
 
     /// Encrypts the ring key for commits, if the domain has a recovery key and this machine has accepted it.
@@ -203,5 +221,35 @@ impl Client {
             ownership: profile.consent.ownership,
             generation: self.welcome.newest_generation(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        codec::blob::Blob,
+        crypto::encryption::HybridKey,
+        ids::{ClusterId, DomainId, EncryptionKey},
+        time::UnixMillis,
+    };
+
+    use super::{Escrow, EscrowKey, terms_after_root_rotation};
+
+    fn terms(key: u8, set_at: u64) -> Escrow {
+        let key = EscrowKey(EncryptionKey([key; 32]));
+        let terms = Escrow { cluster: ClusterId([1; 32]), domain: DomainId([2; 16]), key, more: Default::default() };
+        terms.with_set_at(UnixMillis(set_at))
+    }
+
+    #[test]
+    fn hybrid_key_outlasts_a_root_rotation() {
+        let hybrid = |terms: Escrow, byte: u8| terms.with_hybrid_key(&HybridKey(Blob(vec![byte])));
+        let followed = |offered: Escrow| terms_after_root_rotation(offered, Some(hybrid(terms(1, 10), 3)));
+        assert_eq!(followed(terms(1, 0)), Some(hybrid(terms(1, 0), 3)), "the same key, from before the upgrade");
+        assert_eq!(followed(terms(2, 9)), None, "an earlier key");
+        assert_eq!(followed(terms(2, 11)), Some(terms(2, 11)));
+        assert_eq!(followed(hybrid(terms(1, 9), 4)), Some(hybrid(terms(1, 9), 4)), "the new root's hybrid key");
+        let other_domain = Escrow { domain: DomainId([3; 16]), ..terms(2, 9) };
+        assert_eq!(followed(other_domain.clone()), Some(other_domain));
     }
 }

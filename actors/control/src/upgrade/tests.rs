@@ -18,6 +18,7 @@ fn plan(upgrades: &mut UpgradeState, (own, wanted): (&str, &str), terms: u8, hou
             settings_hash: Hash([terms; 32]),
             delay: RETRY,
             last_backup_at: None,
+            has_hybrid_key: false,
         },
         at(hours),
     )
@@ -93,6 +94,27 @@ fn only_the_last_upgrade_is_undone_and_that_at_once() {
 }
 
 #[test]
+fn no_downgrade_takes_a_hybrid_key_away() {
+    let mut upgrades = UpgradeState::default();
+    install(&mut upgrades, ("0.7.0", "0.9.0"));
+    start(&mut upgrades, "0.9.0");
+    let own = Version::new(0, 9, 0);
+    let goes = |minor: u64, has_hybrid_key: bool| {
+        let target = Version::new(0, minor, 0);
+        let goal = UpgradeGoal {
+            running_version: &own,
+            target_version: Some(&target),
+            settings_hash: Hash([0; 32]),
+            delay: RETRY,
+            last_backup_at: None,
+            has_hybrid_key,
+        };
+        upgrades.clone().plan(goal, at(3))
+    };
+    assert_eq!([goes(7, false), goes(7, true), goes(8, true)], [true, false, true]);
+}
+
+#[test]
 fn crashing_upgrade_is_rolled_back_and_not_retried_for_a_day() {
     let mut upgrades = UpgradeState::default();
     install(&mut upgrades, ("1.0.0", "1.1.0"));
@@ -109,6 +131,7 @@ fn crashing_upgrade_is_rolled_back_and_not_retried_for_a_day() {
             settings_hash: Hash([0; 32]),
             delay: RETRY,
             last_backup_at: Some(at(2)),
+            has_hybrid_key: false,
         },
         at(3),
     );

@@ -14,7 +14,8 @@ use protocol::{
     crypto::encryption,
     format::escrow::EscrowKey,
     record::{Domain, Trust},
-    wire::ClientStatus,
+    replicated::cluster_version,
+    wire::{self, ClientStatus},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -51,6 +52,9 @@ struct DomainExplainReport<'a> {
     is_recovery_key: bool,
     /// Whether `escrow` has a hybrid key, which resists a quantum computer.
     is_hybrid: bool,
+    /// Whether the orchestrators are too old to say which members use the hybrid key.
+    #[serde(skip)]
+    is_hybrid_use_unknown: bool,
     admins: Vec<&'a str>,
     members: Vec<&'a str>,
     in_escrow: Vec<&'a str>,
@@ -65,11 +69,12 @@ struct DomainExplainReport<'a> {
 }
 
 pub(super) async fn run(args: DomainExplainArgs, output: CommandOutput) -> Result<(), CliError> {
-    let (domain, keyset, mut clients, root) = OperatorSession::with(&args.home, async |session| {
+    let (domain, keyset, mut clients, root, version) = OperatorSession::with(&args.home, async |session| {
         let domain = session.find_domain(&args.name).await?;
         let (_, keyset) = session.operator.keyset().await?;
+        let version = session.operator.call(wire::GetVersions {}).await?.active;
         let clients = session.operator.clients().await?;
-        Ok((domain, keyset, clients, session.operator.trust().newest_root()))
+        Ok((domain, keyset, clients, session.operator.trust().newest_root(), version))
     })
     .await?;
     clients.retain(|client| client.enrollment.domain == domain.id);
@@ -84,6 +89,7 @@ pub(super) async fn run(args: DomainExplainArgs, output: CommandOutput) -> Resul
         escrow: escrow.map(|key| key.to_string()),
         is_recovery_key: terms.as_ref().is_some_and(|terms| terms.binding().is_some()),
         is_hybrid: terms.as_ref().is_some_and(|terms| terms.is_hybrid()),
+        is_hybrid_use_unknown: version < Some(cluster_version::HYBRID_BOXES),
         admins: keyset.admins.iter().map(|admin| admin.name.as_str()).collect(),
         ..DomainExplainReport::default()
     };
@@ -134,7 +140,10 @@ impl<'a> DomainExplainReport<'a> {
     }
 
     fn add_to_hybrid_lists(&mut self, client: &'a ClientStatus, domain_key: Option<EscrowKey>) {
-        let algorithms = client.escrow_algorithms();
+        let is_in_escrow = client.custody().is_some_and(|custody| custody.escrow.is_some());
+        // Empty lists would pass for an all-clear, so the worst is assumed.
+        let is_unknown = self.is_hybrid_use_unknown && is_in_escrow;
+        let algorithms = if is_unknown { vec![encryption::X25519] } else { client.escrow_algorithms() };
         // Without a hybrid key, neither an upgrade nor new keys help.
         if !self.is_hybrid || client.revoked || !algorithms.contains(&encryption::X25519) {
             return;
@@ -234,6 +243,27 @@ fn advice_paragraphs(report: &DomainExplainReport<'_>) -> Vec<String> {
     if report.escrow.is_some() && !report.is_hybrid {
         advice.push(missing_hybrid_key_advice(report.name, report.is_recovery_key));
     }
+    advice.extend(hybrid_key_paragraphs(report));
+    if !report.no_kit.is_empty() {
+        advice.push(format!(
+            "These members have no recovery kit, recovery key or escrow, so their backups would be lost with the \
+             machine: {}. Run {} on each.",
+            name_list(&report.no_kit),
+            command!("nuthatch key export")
+        ));
+    }
+    advice
+}
+
+/// The advice for the members that the hybrid key does not protect.
+fn hybrid_key_paragraphs(report: &DomainExplainReport<'_>) -> Vec<String> {
+    if report.is_hybrid && report.is_hybrid_use_unknown {
+        return vec![
+            "It is unknown which machines use the hybrid key. Upgrade all orchestrators to release 0.8.0 or later."
+                .into(),
+        ];
+    }
+    let mut advice = Vec::new();
     if !report.without_hybrid_key.is_empty() {
         advice.push(format!(
             "These machines do not use the hybrid key yet, so a future quantum computer could decrypt their backups: \
@@ -247,14 +277,6 @@ fn advice_paragraphs(report: &DomainExplainReport<'_>) -> Vec<String> {
              could decrypt their next backups too: {}. Run {} on each, with release 0.8.0 or later.",
             name_list(&report.needs_new_keys),
             command!("nuthatch key rotate")
-        ));
-    }
-    if !report.no_kit.is_empty() {
-        advice.push(format!(
-            "These members have no recovery kit, recovery key or escrow, so their backups would be lost with the \
-             machine: {}. Run {} on each.",
-            name_list(&report.no_kit),
-            command!("nuthatch key export")
         ));
     }
     advice

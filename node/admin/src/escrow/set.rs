@@ -31,6 +31,9 @@ const UNAUDITED_READS_STEP: &str = "let the words read every machine that has ac
     the cluster and without an entry in the audit log. Machines that have accepted them earlier are \
     not asked again, so tell their owners";
 
+const NO_HYBRID_KEY_STEP: &str = "leave the backups open to a future quantum computer, because this form of the key \
+    has no hybrid key. Give a recovery key's words with --kit-file instead, or an escrow key's long public key";
+
 /// Set or remove a domain's escrow key or recovery key.
 ///
 /// The domain's machines encrypt the keys to their backups for the escrow key. Company machines do so at once or with
@@ -193,6 +196,8 @@ fn describe_steps(change: &EscrowKeyChange, report: &EscrowSetReport<'_>) -> Vec
     }
     if change.upgrades_to_hybrid() {
         would.push("add a hybrid key, which resists a quantum computer".into());
+    } else if change.recipient.is_some() && !change.is_hybrid() {
+        would.push(NO_HYBRID_KEY_STEP.into());
     }
     would
 }

@@ -99,8 +99,9 @@ fn x25519_keys_open_nothing_in_a_new_cluster_that_leads_to_a_file() {
     fleet.client("a", &["share", "create", &format!("latest:{}", fleet.file("source"))]).well();
     // It returns once a ledger backup has everything so far.
     fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
-    let explained = fleet.operator(&["domain", "explain", "laptops"]).well();
-    assert_eq!(hybrid_state(&explained), json!([true, [], []]));
+    // The cluster version may still be rising.
+    let explain = || hybrid_state(&fleet.operator(&["domain", "explain", "laptops"]).well());
+    eventually(explain, |state| *state == json!([true, [], []]));
 
     let passphrase = Passphrase::new("correct horse battery staple");
     let open_root = async |session: &OperatorSession| session.home.open_root_key(&passphrase).unwrap();

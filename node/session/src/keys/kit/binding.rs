@@ -13,7 +13,7 @@ use protocol::{
         escrow::{EscrowKey, EscrowRecipient},
         recovery_key::BindingKey,
     },
-    ids::DomainId,
+    ids::{DomainId, Hash},
     kit_words::KitWords,
 };
 use zeroize::Zeroizing;
@@ -35,23 +35,24 @@ impl PreparedRecoveryKey {
         Self { recipient: EscrowRecipient::of(&words.kit().decryption_key()), binding_key: BindingKey::of(words) }
     }
 
-    /// The binding key and then the hybrid key, in hexadecimal.
+    /// The binding key, the hybrid key and the hash of both, in hexadecimal.
+    ///
+    /// A damaged hybrid key would still encrypt, but the words would open nothing.
     fn encode(&self) -> Zeroizing<String> {
         let hybrid = self.recipient.hybrid.as_ref().map_or(&[][..], |hybrid| &hybrid.0.0[..]);
-        let bytes = Zeroizing::new([&self.binding_key.0[..], hybrid].concat());
+        let keys = Zeroizing::new([&self.binding_key.0[..], hybrid].concat());
+        let bytes = Zeroizing::new([&keys[..], &Hash::of(&keys).0[..]].concat());
         Zeroizing::new(data_encoding::HEXLOWER.encode(&bytes))
     }
 
     fn decode(key: EscrowKey, text: &[u8]) -> Option<Self> {
         let bytes = Zeroizing::new(data_encoding::HEXLOWER.decode(text).ok()?);
-        let (binding_key, hybrid) = bytes.split_first_chunk()?;
-        let hybrid = match hybrid.len() {
-            // A release before 0.8.0 has written the file.
-            0 => None,
-            HybridKey::LEN => Some(HybridKey(Blob(hybrid.to_vec()))),
-            _ => return None,
-        };
-        Some(Self { recipient: EscrowRecipient { key, hybrid }, binding_key: BindingKey(*binding_key) })
+        let (binding_key, rest) = bytes.split_first_chunk()?;
+        let hybrid = rest.get(..HybridKey::LEN).map(|hybrid| HybridKey(Blob(hybrid.to_vec())));
+        let prepared = Self { recipient: EscrowRecipient { key, hybrid }, binding_key: BindingKey(*binding_key) };
+        // A release before 0.8.0 has written the binding key alone.
+        let is_intact = rest.is_empty() || prepared.encode().as_bytes() == text;
+        is_intact.then_some(prepared)
     }
 }
 
@@ -119,5 +120,26 @@ pub async fn set_recovery_key(
             Err(CliError::file("delete", &Path::new(&session.home.location()).join(name), &error))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PreparedRecoveryKey, RecoveryKey};
+
+    #[test]
+    fn prepared_key_with_a_changed_digit_is_refused() {
+        let key = RecoveryKey::generate();
+        let prepared = PreparedRecoveryKey::of(&key.words);
+        let text = prepared.encode().as_bytes().to_vec();
+        let decode = |text: &[u8]| PreparedRecoveryKey::decode(key.public, text).map(|decoded| decoded.recipient);
+        assert_eq!(decode(&text), Some(prepared.recipient));
+        assert_eq!(decode(&text[..64]), Some(key.public.into()), "the file of release 0.7.0");
+        assert_eq!(decode(&text[..text.len() - 64]), None);
+        for position in [0, 1000, text.len() - 1] {
+            let mut damaged = text.clone();
+            damaged[position] = if text[position] == b'0' { b'1' } else { b'0' };
+            assert_eq!(decode(&damaged), None, "{position}");
+        }
     }
 }
