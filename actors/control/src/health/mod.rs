@@ -79,8 +79,10 @@ struct MachineFacts<'a> {
     is_late: bool,
     /// Whether its agent has announced a run of any job.
     has_next_run: bool,
-    /// Whether it can still report, and has neither reported nor backed up since a rebuild. A rebuild loses the
-    /// reports, so its schedule and its checks are unknown.
+    /// Whether it has neither reported nor backed up since a rebuild. A lockout does not end that.
+    is_awaited: bool,
+    /// Whether it is awaited and can still report. A rebuild loses the reports, so its schedule and its checks are
+    /// unknown.
     is_report_lost: bool,
     enrolled_at: UnixMillis,
     /// Whether its keys are revoked, so that it cannot back up until it is recovered.
@@ -183,7 +185,7 @@ impl HealthJudge {
             Some(newest_copied.map(|at| ledger.corrected_time(at)))
         };
         let health = health.with_silence(silence).with_running(machine.running_backup).with_newest_copied(copied);
-        let health = health.with_awaited_since_rebuild(machine.is_report_lost);
+        let health = health.with_awaited_since_rebuild(machine.is_awaited);
         Some((health.with_jobs(&jobs.named_jobs), policy))
     }
 
@@ -205,6 +207,7 @@ impl HealthJudge {
         let newest_lease = ledger.newest_complete_backup(client).map(|snapshot| snapshot.commit.lease);
         let predates_rebuild =
             ledger.is_rebuilt() && newest_lease.is_some_and(|lease| lease.incarnation < ledger.incarnation());
+        let is_awaited = reported.is_none() && predates_rebuild;
         MachineFacts {
             name: records.client_name(enrollment),
             enrollment,
@@ -216,7 +219,8 @@ impl HealthJudge {
             summaries: self.summaries.clone(),
             is_late: false,
             has_next_run,
-            is_report_lost: reported.is_none() && predates_rebuild && !is_locked_out,
+            is_awaited,
+            is_report_lost: is_awaited && !is_locked_out,
             enrolled_at: ledger.corrected_time(enrollment.at),
             is_locked_out,
             running_backup: if is_running { self.observed.running_backups.get(client).copied() } else { None },

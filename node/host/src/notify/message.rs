@@ -22,6 +22,22 @@ const TITLE_BYTES_MAX: usize = 250;
 /// Steps that a template may take.
 const TEMPLATE_STEPS_MAX: u64 = 1_000_000;
 
+/// The commands that a machine's alert advises for that machine. It may run Windows, which has no `sudo`.
+const MACHINE_COMMANDS: [&str; 12] = [
+    "backup",
+    "enroll",
+    "escrow consent",
+    "key ",
+    "node service",
+    "recover",
+    "restore ",
+    "schedule ",
+    "self-test",
+    "separate",
+    "snapshot show",
+    "verify",
+];
+
 /// Returns the one-line subject.
 pub fn title(notice: &Notice) -> String {
     let sentence = match &notice.report {
@@ -66,18 +82,33 @@ pub(super) fn text_within(notice: &Notice, budget: usize) -> String {
 fn list_alerts(notice: &Notice, described_count: usize, named_count: usize) -> String {
     let alerts = &notice.alerts;
     let page = notice.page.as_ref();
-    let mut paragraphs: Vec<String> =
-        alerts.iter().take(described_count).map(|alert| alert_paragraph(alert, page)).collect();
+    let needs_sudo = page.is_some_and(|page| page.needs_sudo);
+    let describe = |alert: &Alert| {
+        let paragraph = alert_paragraph(alert, page);
+        if needs_sudo { with_sudo_on_server(alert, &paragraph) } else { paragraph }
+    };
+    let mut paragraphs: Vec<String> = alerts.iter().take(described_count).map(describe).collect();
     if named_count > 0 {
         let lines: Vec<String> = alerts.iter().skip(described_count).take(named_count).map(titles::headline).collect();
         paragraphs.push(lines.join("\n"));
     }
     let omitted_count = alerts.len() - described_count - named_count;
     if omitted_count > 0 {
-        paragraphs.push(format!("And {omitted_count} more. To see all alerts, run: nuthatch alert list"));
+        let line = format!("And {omitted_count} more. To see all alerts, run: nuthatch alert list");
+        paragraphs.push(if needs_sudo { with_sudo(&line) } else { line });
     }
-    let text = paragraphs.join("\n\n");
-    if page.is_some_and(|page| page.needs_sudo) { with_sudo(&text) } else { text }
+    paragraphs.join("\n\n")
+}
+
+/// Puts `sudo` before the commands of an alert's paragraph that are for the server.
+fn with_sudo_on_server(alert: &Alert, paragraph: &str) -> String {
+    let mut text = with_sudo(paragraph);
+    if alert.condition.client.is_some() {
+        for command in MACHINE_COMMANDS {
+            text = text.replace(&format!("`sudo nuthatch {command}"), &format!("`nuthatch {command}"));
+        }
+    }
+    text
 }
 
 /// The address of the page that shows an alert's issue: that of its machine, or else the first page.
@@ -240,6 +271,14 @@ mod tests {
             assert_eq!(links, ["https://nas:8600/fleet", &format!("https://nas:8600/fleet/{client}")]);
             assert_eq!(text.matches("sudo nuthatch ").count(), sudo_count, "{text}");
         }
+    }
+
+    #[test]
+    fn a_command_for_the_machine_gets_no_sudo() {
+        let mut alert = sample_notice().alerts.remove(0);
+        alert.condition.client = Some(protocol::ids::ClientId([7; 16]));
+        let text = with_sudo_on_server(&alert, "Run `nuthatch key export` there, or `nuthatch order backup pc`.");
+        assert_eq!(text, "Run `nuthatch key export` there, or `sudo nuthatch order backup pc`.");
     }
 
     #[test]

@@ -113,7 +113,8 @@ pub(super) async fn growth(state: SharedRestore, page: PageContext) -> Result<Re
 }
 
 /// For each job, its snapshot from the start of the period, or else its first one, and its newest. The sources may
-/// differ, because a folder that was added to a job is growth too.
+/// differ, because a folder that was added to a job is growth too. The backup that fills a storage never
+/// completes, so a later partial snapshot is the end of a second pair.
 fn growth_pairs(listing: &[ListedSnapshot]) -> Vec<(&ListedSnapshot, &ListedSnapshot)> {
     let usable: Vec<_> = listing.iter().filter(|listed| listed.can_be_latest() && listed.contents.is_ok()).collect();
     let Some(last) = usable.last() else { return Vec::new() };
@@ -128,6 +129,10 @@ fn growth_pairs(listing: &[ListedSnapshot]) -> Vec<(&ListedSnapshot, &ListedSnap
         let comparable: Vec<_> = usable.iter().copied().filter(|listed| origin(listed) == origin(newest)).collect();
         let start = comparable.iter().rfind(is_before_period).or(comparable.first());
         pairs.extend(start.filter(|start| start.record.id != newest.record.id).map(|start| (*start, *newest)));
+
+        let mut later = listing.iter().rev().take_while(|listed| listed.record.id != newest.record.id);
+        let partial = later.find(|listed| listed.is_committed && listed.is_own && origin(listed) == origin(newest));
+        pairs.extend(start.copied().zip(partial));
     }
     pairs
 }

@@ -158,8 +158,9 @@ impl GrantScope {
     }
 
     /// Whether the path lies in a granted folder. The server carries out an order to restore only such a path.
+    /// If the grant is unknown, the server decides.
     pub(super) fn covers(&self, path: &Path) -> bool {
-        self.granted.iter().flatten().any(|folder| path.starts_with(folder))
+        self.granted.as_ref().is_none_or(|granted| granted.iter().any(|folder| path.starts_with(folder)))
     }
 }
 

@@ -146,9 +146,11 @@ pub struct MachineVerdict {
     pub issues: Vec<IssueKind>,
     /// Its last good backup.
     pub last_good: LastGoodBackup,
-    /// Whether it has a complete snapshot and no critical issue, its last backup has files, and no recovery
-    /// is unfinished.
+    /// Whether it has a complete snapshot and no critical issue, its last backup has files, no recovery is unfinished,
+    /// and it has come back after a rebuild.
     pub is_protected: bool,
+    /// Whether it is unprotected only because it has not come back since a rebuild.
+    pub is_not_back: bool,
     /// Whether a critical issue stops its backups.
     pub is_blocked: bool,
     /// Whether nothing is scheduled on it, so that it is backed up only when somebody starts a backup.
@@ -168,21 +170,23 @@ impl MachineVerdict {
             health.issues.iter().filter(|issue| issue.severity > Severity::Info).collect();
         serious.sort_by_key(|issue| (Reverse(issue.severity), issue.kind.clone()));
 
+        let is_awaited = health.is_awaited_since_rebuild();
         let grade = match serious.first() {
             Some(worst) if worst.severity == Severity::Warning => HealthGrade::Warning,
             Some(worst) if worst.kind == IssueKind::Late => HealthGrade::Late,
             Some(_) => HealthGrade::Critical,
             None if health.newest.is_none() => HealthGrade::New,
+            None if is_awaited => HealthGrade::Warning,
             None => HealthGrade::Good,
         };
+        let lacks_files = has(IssueKind::Empty) || has(IssueKind::Recovering);
+        let is_backed_up = health.newest.is_some() && grade > HealthGrade::Critical && !lacks_files;
         Self {
             grade,
             issues: serious.iter().map(|issue| issue.kind.clone()).collect(),
             last_good: LastGoodBackup::of(health),
-            is_protected: health.newest.is_some()
-                && grade > HealthGrade::Critical
-                && !has(IssueKind::Empty)
-                && !has(IssueKind::Recovering),
+            is_protected: is_backed_up && !is_awaited,
+            is_not_back: is_backed_up && is_awaited,
             is_blocked: health.issues.iter().any(stops_backups),
             is_manual: has(IssueKind::Manual),
             is_silenced: has(IssueKind::Silenced),
@@ -222,6 +226,7 @@ impl MachineVerdict {
     /// The verdict in one word, on which scripts match. For a machine that needs attention, it is the worst issue.
     pub fn name(&self) -> &str {
         match self.grade {
+            HealthGrade::Warning if self.is_not_back && self.issues.is_empty() => "not_back",
             HealthGrade::Late | HealthGrade::Critical | HealthGrade::Warning => {
                 self.issues.first().map_or("", IssueKind::name)
             }

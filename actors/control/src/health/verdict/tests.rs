@@ -39,6 +39,14 @@ fn assessed(health: Health) -> Status {
 }
 
 #[test]
+fn a_machine_that_is_not_back_after_a_rebuild_is_not_protected() {
+    let verdict = MachineVerdict::of(&good().with_awaited_since_rebuild(true));
+    assert_eq!((verdict.name(), verdict.is_protected, verdict.needs_attention()), ("not_back", false, true));
+    let late = MachineVerdict::of(&health(IssueKind::Late, Critical).with_awaited_since_rebuild(true));
+    assert_eq!((late.name(), late.is_not_back), ("late", false));
+}
+
+#[test]
 fn user_and_admin_get_the_same_verdict_for_every_issue_online_and_offline() {
     for kind in IssueKind::ALL.into_iter().chain([IssueKind::from("from_a_later_release")]) {
         for severity in [Info, Warning, Critical] {

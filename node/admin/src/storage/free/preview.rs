@@ -2,12 +2,12 @@
 
 use control::prune::freeing::FreeingStep;
 use node_session::{error::CliError, session::OperatorSession};
-use protocol::{
-    replicated::PruneOptions,
-    wire::{StoragePruning, StorageSpace},
-};
+use protocol::{replicated::PruneOptions, wire::StoragePruning};
 
-use super::{PRUNE_OPTIONS, check_prune_is_unblocked, plan_and_survey, sum_over_domains, trash::TrashContents};
+use super::{
+    PRUNE_OPTIONS, check_prune_is_unblocked, plan::FreeSpacePlan, plan_and_survey, sum_over_domains,
+    survey::ClientPurge, trash::TrashContents,
+};
 
 /// The space that can be freed, according to the last measurement.
 pub struct FreeSpacePreview {
@@ -15,31 +15,38 @@ pub struct FreeSpacePreview {
     pub steps: Vec<(u64, String, String)>,
     /// The bytes that a prune alone would free, if it is worth its cost.
     pub prunable: Option<u64>,
+    /// Whether the measurement has counted on repacking, so that a prune with [`Self::OPTIONS`] frees less.
+    pub counts_repacking: bool,
 }
 
 impl FreeSpacePreview {
-    /// The options with which to measure.
-    pub const MEASURE_OPTIONS: PruneOptions = PRUNE_OPTIONS;
+    /// The options with which to measure and to prune. Nobody empties the trash afterwards, so repacking would only use
+    /// space up for 14 days.
+    pub const OPTIONS: PruneOptions = PruneOptions { max_unused: 100, ..PRUNE_OPTIONS };
 
     /// Plans the steps. Fails if a prune would stop.
     #[env::boxed]
     pub async fn fetch(session: &OperatorSession, measured: &StoragePruning) -> Result<Self, CliError> {
         check_prune_is_unblocked(measured)?;
         let (plan, survey) = plan_and_survey(session, measured, &TrashContents::default(), None).await?;
-        let steps = plan.describe_steps(false, &survey.purges).into_iter().filter(|step| step.bytes > 0);
-        let freeable = sum_over_domains(measured, |usage| usage.freeable);
-        Ok(Self {
-            steps: steps.map(|step| (step.bytes, step.action, step.loss)).collect(),
-            prunable: (plan.includes(FreeingStep::Prune) && freeable > 0).then_some(freeable),
-        })
+        Ok(Self::of(measured, &plan, &survey.purges))
     }
 
-    /// The options of a prune after which nobody empties the trash. Repacking first needs more space, because the old
-    /// packs stay in the trash, so it is left out unless the new ones fit twice.
-    pub fn prune_options(measured: &StoragePruning, space: Option<StorageSpace>) -> PruneOptions {
-        let to_copy = sum_over_domains(measured, |usage| usage.to_copy);
-        let has_space = space.is_none_or(|space| to_copy.saturating_mul(2) < space.free);
-        if has_space { PRUNE_OPTIONS } else { PruneOptions { max_unused: 100, ..PRUNE_OPTIONS } }
+    /// Plans only the prune, which needs no review of the snapshots. Fails if it would stop.
+    pub fn without_survey(measured: &StoragePruning) -> Result<Self, CliError> {
+        check_prune_is_unblocked(measured)?;
+        let plan = FreeSpacePlan::new(measured, &TrashContents::default(), None).without_purge(measured, None);
+        Ok(Self::of(measured, &plan, &[]))
+    }
+
+    fn of(measured: &StoragePruning, plan: &FreeSpacePlan, purges: &[ClientPurge]) -> Self {
+        let steps = plan.describe_steps(false, purges).into_iter().filter(|step| step.bytes > 0);
+        let freeable = sum_over_domains(measured, |usage| usage.freeable);
+        Self {
+            steps: steps.map(|step| (step.bytes, step.action, step.loss)).collect(),
+            prunable: (plan.includes(FreeingStep::Prune) && freeable > 0).then_some(freeable),
+            counts_repacking: sum_over_domains(measured, |usage| usage.to_copy) > 0,
+        }
     }
 }
 
@@ -51,12 +58,13 @@ mod tests {
     use crate::testing::measured;
 
     #[test]
-    fn a_prune_from_the_page_never_fills_the_disk_and_is_never_irreversible() {
-        let storage = measured(vec![Usage { to_copy: 30, ..Usage::default() }; 2]);
-        for (free, max_unused) in [(0, 100), (100, 100), (121, 2)] {
-            let space = StorageSpace { capacity: 1000, free, is_stated: false, growth_per_day: None };
-            let options = FreeSpacePreview::prune_options(&storage, Some(space));
-            assert_eq!((options.max_unused, options.irreversible, options.ignore_unknown), (max_unused, false, false));
+    fn a_preview_without_a_survey_has_only_the_prune_and_notices_repacking() {
+        for to_copy in [0, 30] {
+            let usage = Usage { stored: 1000, freeable: 400, forgotten: 300, to_copy, ..Usage::default() };
+            let preview = FreeSpacePreview::without_survey(&measured(vec![usage; 2])).unwrap();
+            assert_eq!((preview.prunable, preview.steps.len(), preview.counts_repacking), (Some(800), 1, to_copy > 0));
         }
+        let blocked = Usage { blocked: Some("a commit is unknown".into()), ..Usage::default() };
+        assert!(FreeSpacePreview::without_survey(&measured(vec![blocked])).is_err());
     }
 }

@@ -14,7 +14,7 @@ pub(super) mod runs;
 pub(super) mod snapshots;
 pub(super) mod standing;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use askama::Template;
 use axum::{
@@ -37,8 +37,9 @@ use node_session::{
     render::{activity, check, jobs::JobRow},
 };
 use protocol::{
+    ids::RepositoryId,
     record::{Order, Selector},
-    replicated::{HealthIssue, SnapshotRecord},
+    replicated::{HealthIssue, IssueKind, SnapshotRecord},
     wire::{ClientStatus, Health, OrderStatus},
 };
 
@@ -260,11 +261,26 @@ fn detail_rows(
     rows.into_iter().filter_map(|(name, value)| Some((name, safe_text(&value?)))).collect()
 }
 
-fn issue_views(page: &PageContext, health: &Health) -> Vec<IssueView> {
+/// The full storage that stops a machine's backups. Of several, it is the one with the machine's newest snapshot.
+async fn full_storage(
+    fleet: &Arc<FleetState>,
+    health: &Health,
+    newest: Option<&SnapshotRecord>,
+) -> Option<RepositoryId> {
+    if !health.issues.iter().any(|issue| issue.kind == IssueKind::StorageFull) {
+        return None;
+    }
+    let cluster = fleet.health().await?;
+    let full = cluster.storages.iter().filter(|storage| storage.is_full).map(|storage| storage.repository);
+    let used = newest.map(|snapshot| snapshot.repository);
+    full.max_by_key(|repository| Some(*repository) == used).or(used)
+}
+
+fn issue_views(page: &PageContext, health: &Health, storage: Option<RepositoryId>) -> Vec<IssueView> {
     let needs_sudo = machine_needs_sudo(health);
     let view = |issue: &HealthIssue| {
         let advice = machine_advice(&issue.advice, needs_sudo);
-        IssueView::new(issue.severity, &issue.text, &advice).with_link(freeing::link(page, &issue.kind, None))
+        IssueView::new(issue.severity, &issue.text, &advice).with_link(freeing::link(page, &issue.kind, storage))
     };
     health.issues.iter().map(view).collect()
 }
@@ -335,6 +351,7 @@ pub(super) async fn show(
         || orders.iter().any(|order| order.is_awaited);
 
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_at()));
+    let storage = full_storage(&fleet, &machine.health, snapshots.first()).await;
     let job_names = has_named_job(&snapshots).then(|| JobNames::of_client(client));
     let snapshot_row = |snapshot: &SnapshotRecord| HeldSnapshotRow {
         id: snapshot.id.short(),
@@ -350,7 +367,7 @@ pub(super) async fn show(
         is_revoked: client.revoked,
         is_paused: machine.is_paused(now),
         refresh_secs: refresh_secs(is_busy, all_clients.len()),
-        issues: issue_views(&page, &machine.health),
+        issues: issue_views(&page, &machine.health, storage),
         jobs: job_cards(JobRow::of_health(&machine.health, now), settings),
         is_report_lost: activity::is_report_lost(&machine.health),
         details: detail_rows(&machine, domain, knows_connection),

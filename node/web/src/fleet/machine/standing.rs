@@ -26,7 +26,7 @@ pub(crate) struct JudgedMachine<'a> {
     pub(crate) gap: Option<ProtectionGap>,
 }
 
-/// The reason why the pages do not call a machine protected, although it has a good snapshot and no critical issue.
+/// The reason why a machine is not called protected, although it has a good snapshot and no critical issue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProtectionGap {
     /// It has not come back since a rebuild, and may be lost.
@@ -36,13 +36,13 @@ pub(crate) enum ProtectionGap {
 }
 
 impl ProtectionGap {
-    fn of(client: &ClientStatus, health: &Health) -> Option<Self> {
-        if health.is_awaited_since_rebuild() {
+    fn of(client: &ClientStatus, health: &Health, verdict: &MachineVerdict) -> Option<Self> {
+        if verdict.is_not_back {
             return Some(Self::NotBack);
         }
         let lacks_kit = health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit);
         let has_other_key = client.custody().is_some_and(|custody| custody.escrow.is_some());
-        (lacks_kit && !has_other_key).then_some(Self::KeysUnsaved)
+        (verdict.is_protected && lacks_kit && !has_other_key).then_some(Self::KeysUnsaved)
     }
 }
 
@@ -78,7 +78,7 @@ impl<'a> JudgedMachine<'a> {
         let health =
             client.health().unwrap_or_else(|| Health { tags: summary::effective_tags(client), ..Health::default() });
         let mut verdict = MachineVerdict::of_client(client);
-        let gap = ProtectionGap::of(client, &health).filter(|_| verdict.is_protected);
+        let gap = ProtectionGap::of(client, &health, &verdict);
         if gap.is_some() {
             verdict.is_protected = false;
             verdict.grade = HealthGrade::Warning;

@@ -123,7 +123,7 @@ impl SafeguardRow {
     ) -> Self {
         let name = safe_text(&storage.name).replace('`', "'");
         let mut step = format!("Pruning is off, so the storage {name} only grows.");
-        let obstacle = freeing::prune_obstacle(cluster, storage, false, clients);
+        let obstacle = freeing::prune_obstacle(cluster, storage, None, clients);
         if let Some(obstacle) = obstacle {
             step += &format!(" {}", obstacle.sentence());
         } else {

@@ -116,6 +116,34 @@ fn not_back(name: &str) -> ClientStatus {
 }
 
 #[test]
+fn no_button_prunes_for_good_or_during_a_recovery() {
+    use protocol::replicated::PruneOptions;
+
+    use crate::fleet::storage::freeing::{PruneObstacle, prune_obstacle};
+
+    let storage = StorageHealth {
+        repository: RepositoryId([1; RepositoryId::LEN]),
+        name: "main".into(),
+        stored: 0,
+        space: None,
+        is_full: false,
+        copies: Vec::new(),
+        issues: Vec::new(),
+        more: Default::default(),
+    };
+    let cluster = ClusterHealth::default();
+    let weekly = PruneOptions::default();
+    let for_good = PruneOptions { irreversible: true, ..weekly };
+    assert!(prune_obstacle(&cluster, &storage, Some(weekly), &[]).is_none());
+    assert!(prune_obstacle(&cluster, &storage, Some(for_good), &[]) == Some(PruneObstacle::Irreversible));
+    let recovering = Some(("recovering", Severity::Warning));
+    let clients = [client("a", Some(NOW), None), client("b", Some(NOW), recovering)];
+    for schedule in [None, Some(weekly)] {
+        assert!(prune_obstacle(&cluster, &storage, schedule, &clients) == Some(PruneObstacle::UnfinishedRecovery));
+    }
+}
+
+#[test]
 fn the_page_lists_once_what_is_missing_until_it_is_there() {
     let storage = StorageHealth {
         repository: RepositoryId([1; RepositoryId::LEN]),

@@ -15,7 +15,7 @@ use node_session::storage::pruning::is_archive;
 use protocol::{
     ids::RepositoryId,
     replicated::{IssueKind, PruneAction, PruneOptions},
-    wire::{ClientStatus, StorageHealth, StoragePruning},
+    wire::{ClientStatus, Health, StorageHealth, StoragePruning},
 };
 use serde::Deserialize;
 
@@ -29,7 +29,7 @@ use crate::{
         widgets::{RelativeTime, safe_text, with_query},
         with_page_timeout,
     },
-    page::{PageContext, render},
+    page::{MessageHtml, PageContext, render},
 };
 
 /// An older measurement is no preview.
@@ -41,6 +41,10 @@ pub(crate) enum PruneObstacle {
     Archive,
     WrongfulDeletion,
     MachinesNotBack,
+    /// A prune that does not wait can break a running restore.
+    UnfinishedRecovery,
+    /// The ledger gives every run the schedule's permission to delete for good.
+    Irreversible,
     /// Only a test shows whether a bucket keeps deleted objects.
     UnknownDelay,
 }
@@ -51,6 +55,8 @@ impl PruneObstacle {
             Self::Archive => "An archive storage is never pruned.",
             Self::WrongfulDeletion => "Pruning must wait until the problem with deleted data is solved.",
             Self::MachinesNotBack => "Pruning must wait until each machine is back, replaced or revoked.",
+            Self::UnfinishedRecovery => "Pruning must wait until each machine has finished its recovery.",
+            Self::Irreversible => "A prune of this storage may delete for good, so only a command starts one.",
             Self::UnknownDelay => "The command first tests whether the bucket keeps deleted data for a while.",
         }
     }
@@ -60,17 +66,21 @@ impl PruneObstacle {
 pub(crate) fn prune_obstacle(
     cluster: &ClusterHealth,
     storage: &StorageHealth,
-    is_scheduled: bool,
+    schedule: Option<PruneOptions>,
     clients: &[ClientStatus],
 ) -> Option<PruneObstacle> {
-    let is_awaited = |client: &ClientStatus| client.health().is_some_and(|health| health.is_awaited_since_rebuild());
+    let is_recovering = |health: Health| health.issues.iter().any(|issue| issue.kind == IssueKind::Recovering);
     if is_archive(&cluster.records, storage.repository) {
         Some(PruneObstacle::Archive)
     } else if cluster.has_wrongful_deletion {
         Some(PruneObstacle::WrongfulDeletion)
-    } else if is_scheduled {
+    } else if schedule.is_some_and(|schedule| schedule.irreversible) {
+        Some(PruneObstacle::Irreversible)
+    } else if clients.iter().filter_map(ClientStatus::health).any(is_recovering) {
+        Some(PruneObstacle::UnfinishedRecovery)
+    } else if schedule.is_some() {
         None
-    } else if clients.iter().any(is_awaited) {
+    } else if clients.iter().filter_map(ClientStatus::health).any(|health| health.is_awaited_since_rebuild()) {
         Some(PruneObstacle::MachinesNotBack)
     } else if storage.is_built_in() {
         None
@@ -108,6 +118,8 @@ struct FreeSpacePage {
     gauge: Option<SpaceGauge>,
     usage: UsageByMachine,
     state: FreeingState,
+    /// The reason of each domain whose last prune has stopped early.
+    stops: Vec<MessageHtml>,
     /// Whether deleted objects go into a trash on the storage's disk.
     has_trash: bool,
     command: CommandLine,
@@ -128,6 +140,10 @@ struct PlanView {
     steps: Vec<(String, String, String)>,
     /// The size that the button frees.
     prunable: Option<String>,
+    /// Whether the measurement has counted on repacking, which the button leaves out.
+    counts_repacking: bool,
+    /// Whether the forgotten snapshots were reviewed.
+    is_surveyed: bool,
     obstacle: Option<PruneObstacle>,
 }
 
@@ -165,9 +181,12 @@ impl FreeingState {
             return Ok(Self::Unmeasured);
         };
 
-        let preview = match with_page_timeout(FreeSpacePreview::fetch(&fleet.session, storage)).await {
+        // The survey of a large fleet takes longer than a page may wait, and the button does not need it.
+        let surveyed = with_page_timeout(FreeSpacePreview::fetch(&fleet.session, storage)).await;
+        let is_surveyed = surveyed.is_ok();
+        let preview = match surveyed.or_else(|_| FreeSpacePreview::without_survey(storage)) {
             Ok(preview) => preview,
-            Err(error) => return Ok(Self::Refused(error)),
+            Err(error) => return Ok(Self::Refused(error.into())),
         };
         let clients = with_page_timeout(fleet.session.operator.clients()).await?;
         let step_row = |(bytes, action, loss): (u64, String, String)| (human::bytes(bytes), action, loss);
@@ -175,7 +194,9 @@ impl FreeingState {
             measured: RelativeTime::new(measured, fleet.now()),
             steps: preview.steps.into_iter().map(step_row).collect(),
             prunable: preview.prunable.map(human::bytes),
-            obstacle: prune_obstacle(cluster, health, storage.schedule.is_some(), &clients),
+            counts_repacking: preview.counts_repacking,
+            is_surveyed,
+            obstacle: prune_obstacle(cluster, health, storage.schedule, &clients),
         }))
     }
 }
@@ -191,6 +212,9 @@ pub(crate) async fn show(
     let href = format!("{}{}", page.base, path(Some(storage.repository)));
     let usage = UsageByMachine::fetch(&fleet, &page, storage.repository, is_only, (&query.page, &href)).await?;
     let state = Box::pin(FreeingState::fetch(&fleet, &storage, cluster.as_deref())).await?;
+    let idle = storage.domains.iter().filter(|domain| !domain.is_pruning);
+    let problems = idle.filter_map(|domain| domain.last.as_ref()?.problem.as_ref());
+    let stops = problems.map(|why| MessageHtml::new(&format!("The last prune stopped early: {why}."))).collect();
     render(&FreeSpacePage {
         name: safe_text(&storage.name),
         repository: storage.repository.to_string(),
@@ -199,6 +223,7 @@ pub(crate) async fn show(
         gauge: health.map(|health| SpaceGauge::new(health, fleet.now())),
         usage,
         state,
+        stops,
         has_trash: health.is_some_and(StorageHealth::is_built_in),
         command: page.operator_command("storage free").arg(&storage.name),
         page,
@@ -225,7 +250,7 @@ async fn check_may_prune(fleet: &FleetState, storage: &StoragePruning) -> Result
     let clients = with_page_timeout(fleet.session.operator.clients()).await?;
     let unknown = || PageError::invalid("nothing was changed, because the storage could not be checked");
     let health = cluster.storage(storage.repository).ok_or_else(unknown)?;
-    match prune_obstacle(&cluster, health, storage.schedule.is_some(), &clients) {
+    match prune_obstacle(&cluster, health, storage.schedule, &clients) {
         Some(obstacle) => Err(PageError::invalid("nothing was changed").hint(obstacle.sentence())),
         None => Ok(health.clone()),
     }
@@ -243,7 +268,7 @@ pub(crate) async fn submit(
     let repository = storage.repository;
     let own_path = path(Some(repository));
     if form.action == FreeingAction::Measure {
-        operator.order_prune(repository, PruneAction::Measure(FreeSpacePreview::MEASURE_OPTIONS)).await?;
+        operator.order_prune(repository, PruneAction::Measure(FreeSpacePreview::OPTIONS)).await?;
         return Ok(Redirect::to(&format!("{}{own_path}", page.base)).into_response());
     }
 
@@ -257,12 +282,12 @@ pub(crate) async fn submit(
         return Ok(page.redirect_with_result("/fleet", text, enable_command(&page, &storage.name)));
     }
 
-    let options = FreeSpacePreview::prune_options(&storage, health.space);
+    let options = FreeSpacePreview::OPTIONS;
     operator.order_prune(repository, PruneAction::Run(options)).await?;
     let command = page.operator_command("storage prune").arg(&storage.name).flag("--now");
     let command = command.option("--max-unused", options.max_unused.to_string());
     let text = if health.is_built_in() {
-        "Started a prune. Its space returns in 14 days, or when the command below empties the trash."
+        "Started a prune. Its space returns in 14 days, or when storage free --yes empties the trash."
     } else {
         "Started a prune. Its space returns when the bucket removes the old versions."
     };
