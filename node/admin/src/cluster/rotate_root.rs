@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
+use node_host::text;
 use node_session::{
     command,
     error::CliError,
     keys::retired,
-    lookup::{choose, choose::PreviewJson},
+    lookup::{choose, choose::PreviewJson, domain::domains},
     options::args::RootChangeArgs,
     session::{OperatorSession, resumable_error},
     terminal::{input, json_help, output::CommandOutput},
@@ -65,6 +66,15 @@ async fn rotate(session: &OperatorSession, args: &RotateRootArgs, output: Comman
     would.extend(release_key.map(|key| {
         format!("drop the release key; if it is yours, run {} again", command!("nuthatch release trust {}", key))
     }));
+    for domain in domains(session).await? {
+        if domain.verified_escrow(&trust.newest_root()).is_some_and(|terms| !terms.is_hybrid()) {
+            would.push(format!(
+                "sign the key of {} again, although it has no hybrid key; {} says how to add one",
+                text::escape_controls(&domain.name),
+                command!("nuthatch domain explain {}", domain.name.as_str())
+            ));
+        }
+    }
     let plan = RotateRootPlan { was: trust.newest_root().to_string() };
     if !choose::proceed_or_preview(output, args.change.yes, &would, &plan) {
         return Ok(());
