@@ -71,7 +71,7 @@ class Household:
         self.server = Machine(house, "server", SERVER, disks)
         self.server.check("""install -d -o ada -g ada /srv/photos; install -d -m 700 /srv/private
             echo a will >/srv/private/will.txt""")
-        self.server.check("echo a kitten >/srv/photos/cat.jpg; touch -d '7 days ago' /srv/photos/cat.jpg", as_root=False)
+        self.server.check("cd /srv/photos; echo a kitten >cat.jpg; touch -d '7 days ago' cat.jpg", as_root=False)
         self.page = ""
 
     def run(self) -> None:
@@ -272,7 +272,7 @@ class Household:
         """That disk then lacks a folder of the server, with its policy and its grant."""
         self.server.type("sudo nuthatch storage copy run usb-away").succeed()
         self.server.check("umount /mnt/usb-away")
-        wait_for("the end of the disk's service", lambda: not self.server.attempt("grep -s usb-away /proc/*/mounts").stdout)
+        wait_for("the disk's release", lambda: not self.server.attempt("grep -s usb-away /proc/*/mounts").stdout)
         self.server.check("""mkdir /srv/music; echo a song >/srv/music/song.ogg
             nuthatch policy set client:server sources+=/srv/music
             nuthatch web files /srv/photos /srv/music
@@ -296,7 +296,7 @@ class Household:
         if not remembers_server:
             setup.answer(r"was the server itself.*\[server\]", "")
         setup.expect("Word 1:")
-        require(not self.server.succeeds("pgrep -f '[n]uthatch (node|web)'"), "a service runs while the words are typed")
+        require(not self.server.succeeds("pgrep -f '[n]uthatch (node|web)'"), "a service runs before the words")
         setup.press(" ".join(sheet.words) + "\n")
         if remembers_server:
             setup.answer(r"may the page restore.*\[/srv/photos\]", "")

@@ -218,7 +218,8 @@ fn a_step_that_was_skipped_is_taken_later_while_the_server_is_stopped() {
     neighbour.sh("mkdir /mnt/backup && umask 077 && echo 'another long passphrase' >/root/passphrase");
     let options = format!("--address 127.0.0.1 --source /srv --passphrase-file /root/passphrase {}", setup_ports());
     let made = neighbour.json(&format!("setup --dir /mnt/backup {options}"));
-    let _neighbours_server = neighbour.start_node(made["config"].as_str().unwrap(), &["listening on "]);
+    let _neighbours_server =
+        neighbour.start_node(made["config"].as_str().unwrap(), &["serving ", "listening on ", "code "]);
 
     server.set_answer("Word 1:", &home.words);
     let said = server.type_in("nuthatch setup --kit-file -", Some("Word 1:"));
