@@ -96,6 +96,17 @@ fn each_policy_keeps_the_entries_that_it_promises_to() {
 }
 
 #[test]
+fn a_file_that_arrives_after_the_comparison_is_kept_whatever_its_mtime() {
+    let policy = OverwritePolicy::after_comparison(UnixMillis(BEGAN_SECS.unsigned_abs() * 1000));
+    for mtime_secs in [STORED_SECS - 1, STORED_SECS, STORED_SECS + 1] {
+        let arrived = file(mtime_secs, BEGAN_SECS);
+        assert!(policy.keeps_entry(&arrived, &wanted()));
+        assert!(!policy.keeps_entry(&file(mtime_secs, BEGAN_SECS - 1), &wanted()));
+        assert!(!policy.keeps_entry(&Metadata { mode: UNFINISHED_FILE_MODE, ..arrived }, &wanted()));
+    }
+}
+
+#[test]
 fn only_a_shorter_file_with_the_stored_mtime_may_be_truncated() {
     let keeps = |mtime_secs, stored_len| Never.keeps_file(&file(mtime_secs, 2000), &wanted(), stored_len);
     assert!(!keeps(STORED_SECS, 11));

@@ -228,6 +228,8 @@ fn a_step_that_was_skipped_is_taken_later_while_the_server_is_stopped() {
     server.set_answer("Put these folders back", "n");
     let said = server.type_in("! nuthatch setup", None);
     assert!(said.contains("Move them to where they belong") && !said.contains("folders are back"), "{said}");
+    let said = server.type_in("! nuthatch setup", None);
+    assert!(said.contains("are only below /recovered") && !said.contains("folders are back"), "{said}");
     server.machine.sh("cp -a /recovered/srv/. /srv");
     server.type_in("nuthatch setup", None);
     server.assert_is_back();

@@ -33,6 +33,8 @@ enum PreexistingEntries {
     Kept,
     KeptIfNewer,
     Replaced,
+    /// They were compared, and may be replaced unless they have changed since.
+    Compared,
 }
 
 impl OverwritePolicy {
@@ -46,6 +48,16 @@ impl OverwritePolicy {
             Self::IfChanged => PreexistingEntries::Replaced,
             Self::Always | Self::Continue(_) => return self,
         };
+        Self::since(first_run_started, preexisting)
+    }
+
+    /// The policy for a target whose entries were found to be replaceable at `compared_at`. It keeps each file that has
+    /// changed or arrived since, whatever its mtime.
+    pub fn after_comparison(compared_at: UnixMillis) -> Self {
+        Self::since(compared_at, PreexistingEntries::Compared)
+    }
+
+    fn since(first_run_started: UnixMillis, preexisting: PreexistingEntries) -> Self {
         let secs = i64::try_from(first_run_started.0 / 1000).unwrap_or(i64::MAX);
         let nanos = u32::try_from(first_run_started.0 % 1000 * 1_000_000).unwrap_or(0);
         Self::Continue(ContinuedRestore { first_run_started: FileTime { secs, nanos }, preexisting })
@@ -83,6 +95,9 @@ impl ContinuedRestore {
             return false;
         }
         if existing.kind != Kind::Directory {
+            if self.preexisting == PreexistingEntries::Compared && existing.ctime >= self.first_run_started {
+                return true;
+            }
             // An earlier run may have written only a part of it, so it must be compared.
             if looks_restored(existing, wanted) && self.may_be_from_earlier_run(existing) {
                 return false;
@@ -95,15 +110,17 @@ impl ContinuedRestore {
         match self.preexisting {
             PreexistingEntries::Absent | PreexistingEntries::Kept => true,
             PreexistingEntries::KeptIfNewer => existing.mtime >= wanted.mtime,
-            PreexistingEntries::Replaced => false,
+            PreexistingEntries::Replaced | PreexistingEntries::Compared => false,
         }
     }
 
     /// Whether an earlier run may have created an entry. The ctime is consulted only if the policy keeps entries that
     /// were there before the first run.
     fn may_be_from_earlier_run(self, existing: &Metadata) -> bool {
-        matches!(self.preexisting, PreexistingEntries::Absent | PreexistingEntries::Replaced)
-            || self.has_changed_since_first_run(existing)
+        matches!(
+            self.preexisting,
+            PreexistingEntries::Absent | PreexistingEntries::Replaced | PreexistingEntries::Compared
+        ) || self.has_changed_since_first_run(existing)
     }
 
     /// Whether an entry's ctime is at or after the start of the first run, allowing for rounded times.

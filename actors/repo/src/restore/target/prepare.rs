@@ -327,6 +327,12 @@ fn has_world_writable_parent(files: &dyn Files, target: &Path) -> bool {
     parent.is_ok_and(|parent| parent.mode & ANYBODY_WRITES != 0)
 }
 
+/// Opens an existing directory as a restore opens its target, so that root follows no link that a user may have placed.
+pub fn open_trusted_directory(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Directory>> {
+    let resolved = open_deepest_existing(files, path)?;
+    if resolved.missing_names.is_empty() { Ok(resolved.directory) } else { Err(io::ErrorKind::NotFound.into()) }
+}
+
 /// Opens the target, or its deepest existing ancestor.
 fn open_deepest_existing(files: &dyn Files, target: &Path) -> io::Result<ResolvedPath> {
     let link = files.stat(target).ok().filter(|metadata| metadata.kind == Kind::Symlink);

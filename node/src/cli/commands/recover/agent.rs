@@ -13,7 +13,7 @@ use node_session::{
     terminal::{input, output::CommandOutput},
 };
 
-use super::{RecoverArgs, answers::Answers};
+use super::{RecoverArgs, answers::Answers, in_place::unplaced};
 use crate::service::manager;
 
 /// Starts the agent if the user of a guided run agrees, and otherwise says how backups resume.
@@ -28,7 +28,11 @@ pub async fn conclude(
         return Ok(());
     }
     let real = client_env(data).await?;
-    let is_in_place = args.answers.is_in_place == Some(true);
+    let remaining = unplaced::remaining_text(&args.answers);
+    if let Some(remaining) = &remaining {
+        output.note_verbatim(remaining);
+    }
+    let is_in_place = args.answers.is_in_place == Some(true) && remaining.is_none();
     let next = prepare(real.env(), data, is_in_place);
     let is_started = if args.is_guided { ask_and_start(real.env(), data, is_in_place).await } else { Ok(false) };
     real.close().await;

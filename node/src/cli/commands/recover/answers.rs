@@ -30,6 +30,8 @@ pub struct Answers {
     pub replaces_differing: Option<bool>,
     /// For the name of each missing account, the account that gets its files.
     pub substitute_owners: BTreeMap<String, String>,
+    /// The folders that belong in place, and were restored only to the new folder.
+    pub unplaced: Vec<PathBuf>,
     /// The time at which all files were restored, after which only the start of the agent remains.
     pub restored_at: Option<UnixMillis>,
 }

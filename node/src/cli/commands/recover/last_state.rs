@@ -26,7 +26,7 @@ use super::{
     destination::RecoveryDestination,
     files::{self, RecoveryRestore},
     finish_takeover, guided,
-    in_place::{Offer, users_folders},
+    in_place::{Offer, unplaced, users_folders},
     job::{self, StoredRecovery},
     losses, new_system, overwrite_phrase,
     plan::{self, RecoveryPlan},
@@ -107,6 +107,7 @@ pub async fn restore(
 
     if exit == CommandExit::Success {
         if is_guided {
+            args.answers.unplaced = unplaced::find(&plan.state, &destination);
             args.answers.restored_at = Some(env.clock.now());
             args.answers.save(env);
         } else {
@@ -164,7 +165,7 @@ async fn decide(
         args.answers.save(env);
     }
 
-    let mut plan = Box::pin(RecoveryPlan::of(client, &stored_recovery.0, moment, &args.with_jobs)).await?;
+    let mut plan = Box::pin(RecoveryPlan::of(client, &stored_recovery.0, moment, args)).await?;
     new_system::require_whole_system(args, &plan.state.layers)?;
     let larger_snapshots = losses::show_cautions(client, &plan.state.layers, reporter).await?;
     for caution in plan.notes.iter().chain(&plan.unreadable) {
@@ -176,7 +177,7 @@ async fn decide(
     if args.is_guided {
         let layers = &plan.state.layers;
         let folders = &users_folders(&plan.state);
-        let offer = Offer { layers, folders, target, moment: moment.unwrap_or_default(), has_written };
+        let offer = Offer { layers, folders, target, moment: moment.unwrap_or_default(), has_written, previous: None };
         // Older files would stand in for an unreadable snapshot, and a later run would take them for edits.
         if plan.unreadable.is_empty()
             && let Some(placement) = Box::pin(offer.make(env, client, args, output)).await?
@@ -190,9 +191,31 @@ async fn decide(
         running_system::warn(|file| plan.state.layers.iter().any(|layer| layer.region.contains(file)), output);
     }
 
-    let requests = files::all_requests(&plan, &destination, &args.restore_options(target));
+    let requests = files::requests_to_measure(&*env.files, &plan, &destination, &args.restore_options(target));
     let space = SpaceCheck::new(client, &requests).await;
     let is_confirmed = confirm(env, args, (&plan, &destination, &space), (output, reporter)).await?;
+
+    // A disk may have been mounted while a question waited, so a comparison follows the last one.
+    let mut may_have_asked = args.may_ask;
+    while may_have_asked && let RecoveryDestination::InPlace(_, previous) = &destination {
+        let answer = args.answers.replaces_differing;
+        let layers = &plan.state.layers;
+        let folders = &users_folders(&plan.state);
+        let offer = Offer {
+            layers,
+            folders,
+            target,
+            moment: moment.unwrap_or_default(),
+            has_written,
+            previous: Some(previous),
+        };
+        let placement = Box::pin(offer.make(env, client, args, output)).await?;
+        destination = match placement {
+            Some(placement) => RecoveryDestination::InPlace(target.into(), placement),
+            None => RecoveryDestination::Below(target.into()),
+        };
+        may_have_asked = args.answers.replaces_differing != answer;
+    }
     Ok(is_confirmed.then_some(Decisions { stored_recovery, plan, destination, larger_snapshots, restored_before }))
 }
 

@@ -99,19 +99,26 @@ pub async fn bring_back(
     let path = data.path()?;
     let mut args = RecoverArgs::for_setup(data, !yes && input::can_ask(output));
     let secret = keys.map_or(TakeoverSecret::OwnKeys, |(token, opener)| TakeoverSecret::Token(token, Some(opener)));
-    let mut exit = CommandExit::Success;
+    let mut recovered = Ok(Some(CommandExit::Success));
     if Box::pin(guided::prepare_for_setup(&mut args, &path, &secret)).await? {
-        exit = Box::pin(recover(&mut args, Some(secret), output)).await?.unwrap_or(CommandExit::Failed);
+        recovered = Box::pin(recover(&mut args, Some(secret), output)).await;
     }
+    // Without the configuration, a recovery that has failed would count as unfinished even after `--abandon`.
     let real = client_env(&path).await?;
     let written = crate::service::manager::write_config(real.env(), &path);
     real.close().await;
+    let exit = recovered?.unwrap_or(CommandExit::Failed);
     written.map(|()| exit)
 }
 
 /// Whether [`bring_back`] has put folders in place. Otherwise all files are in its new folder.
 pub fn has_put_in_place(env: &Env) -> bool {
     Answers::load(env).is_in_place == Some(true)
+}
+
+/// A sentence that names the folders which are still only in the new folder of [`bring_back`], if there are any.
+pub fn unplaced_text(env: &Env) -> Option<String> {
+    in_place::unplaced::remaining_text(&Answers::load(env))
 }
 
 /// Takes over the client, and restores its files if there is a destination. Returns `None` if it has only previewed.
@@ -141,6 +148,8 @@ async fn recover(
     let real_env = client_env(&args.data.path()?).await?;
     let began = real_env.env().clock.monotonic();
     let takeover = Box::pin(take_over(real_env.env(), args, &secret, target.as_deref(), output)).await;
+    // The words must not stay in memory through the questions and the restore.
+    drop(secret);
     update_answers(real_env.env(), args, &takeover);
     let takeover = match takeover {
         stopped @ (Ok(TakeoverOutcome::Declined) | Err(_)) => {

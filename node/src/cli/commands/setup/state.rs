@@ -76,6 +76,8 @@ pub struct FormerClient {
     pub id: String,
     /// Its name.
     pub name: String,
+    /// The time of its enrollment.
+    pub enrolled: protocol::time::UnixMillis,
     /// The public half of the recovery key that it has accepted.
     pub recovery_key: Option<String>,
     /// The folders that are proposed for the page.

@@ -35,7 +35,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::steps::RecoveryStep;
-pub use self::steps::all_requests;
+pub use self::steps::requests_to_measure;
 use super::{
     cautions, destination::RecoveryDestination, job::StoredRecovery, plan::RecoveryPlan, resume::RecoveryProgress,
 };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use actors_client::{ResourceLimits, RestoreRequest, snapshots::StateLayer};
+use env::Files;
 use node_session::error::CliError;
 use protocol::path::PathBuf;
 use repo::{OverwritePolicy, PathRegion, RestoreOptions, RestoreOutcome, RestoreSelection};
@@ -24,13 +25,31 @@ pub(super) fn all_steps(plan: &RecoveryPlan, destination: &RecoveryDestination) 
     parts.map(|(layer, route)| RecoveryStep { layer, route }).collect()
 }
 
-/// The requests that restore the whole plan.
-pub fn all_requests(
+/// The requests by which the space for the whole plan is measured. They are not for a restore.
+pub fn requests_to_measure(
+    files: &dyn Files,
     plan: &RecoveryPlan,
     destination: &RecoveryDestination,
     options: &RestoreOptions,
 ) -> Vec<RestoreRequest> {
-    all_steps(plan, destination).iter().map(|step| step.request(destination, options, Vec::new(), &[])).collect()
+    let steps = all_steps(plan, destination);
+    let request_of = |step: &RecoveryStep| step.request(destination, options, Vec::new(), &[]);
+    let mut requests: Vec<RestoreRequest> = steps.iter().map(request_of).collect();
+    let RecoveryDestination::InPlace(_, placement) = destination else { return requests };
+
+    // A file that is set aside keeps its space, so the backup's version counts as if it went to a new directory.
+    for (unused_path, set_aside) in placement.set_aside_by_disk(files) {
+        for step in steps.iter().filter(|step| step.route.is_in_place()) {
+            let region = step.layer.region.intersection(&set_aside);
+            if !region.is_empty() {
+                let mut request = request_of(step);
+                request.options.selection.region = Some(Arc::new(region));
+                request.target.clone_from(&unused_path);
+                requests.push(request);
+            }
+        }
+    }
+    requests
 }
 
 impl RecoveryStep {
@@ -51,7 +70,7 @@ impl RecoveryStep {
         let overwrite = match destination {
             // The region leaves out what differed in the comparison, and the policy keeps what has changed since.
             RecoveryDestination::InPlace(_, placement) if self.route.is_in_place() => {
-                OverwritePolicy::IfChanged.continued(placement.compared_at)
+                OverwritePolicy::after_comparison(placement.compared_at)
             }
             _ => options.overwrite,
         };

@@ -48,6 +48,12 @@ pub fn users_folders(state: &MachineState) -> Vec<PathBuf> {
     outermost_of_users(sources).into_iter().filter(is_restored).collect()
 }
 
+/// Whether a source lies in the system and was chosen by the user, such as `/var/www`.
+pub fn is_chosen_in_system(source: &Path) -> bool {
+    let is_nested = source.parent().and_then(Path::parent).is_some();
+    is_nested && is_of_system(source) && source != Path::new("/usr/local") && !source.starts_with("/dev")
+}
+
 fn outermost_of_users(sources: impl Iterator<Item = PathBuf>) -> Vec<PathBuf> {
     let mut folders = BTreeSet::new();
     for source in sources {
@@ -91,5 +97,8 @@ mod tests {
 
         let own = ["/var/www", "/etcetera", "/data", "/data/photos", "/opt/wiki", "/C:/Users", "/dev/sda"];
         assert_eq!(of(&own), ["/data", "/etcetera", "/opt/wiki"].map(PathBuf::from));
+
+        assert!(is_chosen_in_system(Path::new("/var/www")));
+        assert!(!defaults.iter().chain(&["/", "/dev/sda"]).any(|source| is_chosen_in_system(Path::new(*source))));
     }
 }

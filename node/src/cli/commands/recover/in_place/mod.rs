@@ -7,8 +7,13 @@
 
 mod folders;
 mod survey;
+pub mod unplaced;
 
-use std::{collections::BTreeSet, io, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
 
 use actors_client::{Client, SnapshotReader as _, snapshots::StateLayer};
 use control::snapshots::Moment;
@@ -44,6 +49,8 @@ pub struct Placement {
     pub compared_at: UnixMillis,
     /// The files that differ, and are renamed before the restore.
     to_set_aside: BTreeSet<PathBuf>,
+    /// The result of the comparison, as the user has seen it.
+    preview: String,
 }
 
 /// One snapshot's paths in one folder.
@@ -64,6 +71,8 @@ pub struct Offer<'a> {
     pub moment: Moment,
     /// Whether an earlier run has begun to restore.
     pub has_written: bool,
+    /// The result of this run's previous comparison, which is not shown again.
+    pub previous: Option<&'a Placement>,
 }
 
 impl Offer<'_> {
@@ -86,7 +95,10 @@ impl Offer<'_> {
         let differing = std::mem::take(&mut survey.differing).into_iter();
         let is_of_role = |path: &PathBuf| survey.role_directories.iter().any(|directory| path.starts_with(directory));
         let differing: BTreeSet<PathBuf> = differing.filter(|path| !is_of_role(path)).collect();
-        output.note_verbatim(&self.preview(&placement, &survey, &differing));
+        placement.preview = self.preview(&placement, &survey, &differing);
+        if self.previous.is_none_or(|previous| previous.preview != placement.preview) {
+            output.note_verbatim(&placement.preview);
+        }
 
         if args.answers.is_in_place.is_none() {
             let question = "Put these folders back where they were?";
@@ -136,11 +148,17 @@ impl Offer<'_> {
         options: &RestoreOptions,
         output: CommandOutput,
     ) -> Result<(Placement, Survey), CliError> {
-        let mut placement =
-            Placement { parts: Vec::new(), compared_at: env.clock.now(), to_set_aside: BTreeSet::new() };
+        let mut placement = Placement {
+            parts: Vec::new(),
+            compared_at: env.clock.now(),
+            to_set_aside: BTreeSet::new(),
+            preview: String::new(),
+        };
         let mut survey = Survey::new(RecoveryProgress::load(env, safe_path(self.target)).await.began);
         let refuse = |folder: &Path, reason: &str| {
-            output.note_verbatim(&format!("{} cannot be put back: {}", safe_path(folder), escape_controls(reason)));
+            if self.previous.is_none_or(|previous| previous.parts.iter().any(|part| part.region.overlaps(folder))) {
+                output.note_verbatim(&format!("{} cannot be put back: {}", safe_path(folder), escape_controls(reason)));
+            }
         };
         for folder in self.folders {
             if folders::leads_into_system(folder) {
@@ -222,6 +240,17 @@ async fn start_directory(client: &mut Client, layer: &StateLayer, folder: &Path)
 }
 
 impl Placement {
+    /// The files that will be renamed, by disk. Each group comes with an unused path on its disk.
+    pub fn set_aside_by_disk(&self, files: &dyn Files) -> Vec<(PathBuf, PathRegion)> {
+        let mut disks: BTreeMap<u64, Vec<PathBuf>> = BTreeMap::new();
+        for path in &self.to_set_aside {
+            if let Ok(existing) = files.stat(path) {
+                disks.entry(existing.device).or_default().push(path.clone());
+            }
+        }
+        disks.into_values().map(|paths| (paths[0].with_file_name(SET_ASIDE_SUFFIX), PathRegion::of(paths))).collect()
+    }
+
     /// Renames the files that make way for the backup's versions.
     pub fn set_aside(&self, files: &dyn Files, output: CommandOutput) -> Result<(), CliError> {
         let mut renamed = 0;
@@ -246,9 +275,9 @@ impl Placement {
     }
 }
 
-/// Follows no link below `start`, because a user may have placed one since the comparison.
+/// Follows no link that a user may have placed since the comparison.
 fn rename_aside(files: &dyn Files, start: &Path, path: &Path) -> io::Result<()> {
-    let mut directory = files.directory(start)?;
+    let mut directory = repo::open_trusted_directory(files, start)?;
     for name in path.parent().unwrap_or(start).iter().skip(start.iter().count()) {
         directory = directory.directory(Name::new(name)?)?;
     }

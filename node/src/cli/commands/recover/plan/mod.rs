@@ -20,6 +20,7 @@ use node_session::{
     command,
     error::CliError,
     selection::{CautionWording, moment},
+    terminal::input,
 };
 use protocol::{
     job::JobName,
@@ -28,10 +29,14 @@ use protocol::{
 };
 use repo::{PathRegion, Snapshot};
 
-use super::cautions::{self, snapshot_label};
+use super::{
+    RecoverArgs,
+    cautions::{self, snapshot_label},
+};
 
 /// The most paths of one snapshot, and the most unused snapshots, that a message lists.
 const LISTED_MAX: usize = 8;
+const ALL_LEFT_OUT: &str = "All jobs wait for a path or are no longer in the policy";
 
 /// The paths of a layer, with the snapshot's id and date, and its job unless that is `main`.
 pub fn layer_text(layer: &StateLayer) -> String {
@@ -58,12 +63,12 @@ pub struct RecoveryPlan {
 
 impl RecoveryPlan {
     /// Reads as much of the recovery's snapshots as it takes to assign each path to one. `moment` is the one that this
-    /// run has chosen, and `requested` are the jobs to restore although they would be left out.
+    /// run has chosen, and `args` name the jobs to restore although they would be left out.
     pub async fn of(
         client: &mut Client,
         recovery: &UnfinishedRecovery,
         moment: Option<Moment>,
-        requested: &[JobName],
+        args: &RecoverArgs,
     ) -> Result<Self, CliError> {
         let mut plan = Self::default();
         let all = client.snapshots().await?;
@@ -74,12 +79,17 @@ impl RecoveryPlan {
             plan.notes.push(cautions::later_unused(recovery, count - newest_first.len()));
         }
 
-        let requested_jobs = requested.iter().filter_map(JobName::id).collect();
+        let requested_jobs = args.with_jobs.iter().filter_map(JobName::id).collect();
         let search = StateSearch { newest_first: &newest_first, is_first_chosen: false, requested_jobs, folders: None };
-        plan.state = search.run(client).await.map_err(|error| {
-            CliError::from(error)
-                .hint("This machine has taken over the client, but no file was restored. Run this again to continue.")
-        })?;
+        plan.state = search_state(client, search).await?;
+        if args.is_guided && plan.state.layers.is_empty() && !plan.state.left_out.is_empty() {
+            confirm_left_out(&plan.state, args.may_ask).await?;
+            let left_out = plan.state.left_out.iter();
+            let requested_jobs = left_out.filter_map(|(layer, _)| layer.record.commit.series.job()).collect();
+            let search =
+                StateSearch { newest_first: &newest_first, is_first_chosen: false, requested_jobs, folders: None };
+            plan.state = search_state(client, search).await?;
+        }
         plan.note_unreadable();
         plan.note_left_out(moment.unwrap_or_default());
         plan.require_layers()?;
@@ -191,6 +201,26 @@ impl RecoveryPlan {
             }
         }
     }
+}
+
+async fn search_state(client: &mut Client, search: StateSearch<'_>) -> Result<MachineState, CliError> {
+    search.run(client).await.map_err(|error| {
+        CliError::from(error)
+            .hint("This machine has taken over the client, but no file was restored. Run this again to continue.")
+    })
+}
+
+/// Fails unless the user wants the jobs that are left out. A guided run has no `--with-job`.
+async fn confirm_left_out(state: &MachineState, may_ask: bool) -> Result<(), CliError> {
+    let paths = paths_text(state.left_out.iter().flat_map(|(layer, _)| layer.region.roots()));
+    let question = format!("{ALL_LEFT_OUT}. They have {paths}. Mount their disks first. Restore these jobs?");
+    if may_ask && input::confirm_or_stop(&question).await? {
+        return Ok(());
+    }
+    Err(CliError::not_found("no job was chosen, so nothing was restored").hint(format!(
+        "{ALL_LEFT_OUT}. To restore them, run this again on a terminal, without --yes. To do without them, run {}.",
+        Cure::AbandonRecovery
+    )))
 }
 
 /// Whether a snapshot is the one file of a stream. Another job's file of the same name has unrelated data.

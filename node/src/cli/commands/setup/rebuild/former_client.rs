@@ -11,11 +11,15 @@ use control::policy::{Policies, PolicyLayers};
 use node_admin::policy::server_grant;
 use node_host::{human, text::escape_controls};
 use node_session::{
+    command,
     error::CliError,
     session::OperatorSession,
     terminal::{input, output::print_stderr},
 };
-use protocol::replicated::{Custody, Enrollment};
+use protocol::{
+    ids::ClientId,
+    replicated::{Custody, Enrollment},
+};
 
 use crate::cli::commands::setup::{
     prompt::{PromptError, is_refusal, until_valid},
@@ -34,29 +38,48 @@ pub struct KnownMachines {
     policies: Policies,
     /// The names of the orchestrators. `setup` names both the orchestrator and its client after the host.
     hosts: Vec<String>,
+    /// The machines that are known to be running.
+    connected: Vec<ClientId>,
 }
 
 impl KnownMachines {
     pub fn of_lost_cluster(remains: &RecoveredCluster) -> Self {
         let hosts = remains.keyset.1.orchestrators.iter().map(|node| node.name.clone()).collect();
         // Unreadable policies must not prevent the rebuild. Without them, root is asked.
-        Self { machines: remains.clients(), policies: remains.policies().unwrap_or_default(), hosts }
+        Self {
+            machines: remains.clients(),
+            policies: remains.policies().unwrap_or_default(),
+            hosts,
+            connected: Vec::new(),
+        }
     }
 
     pub async fn of_running_cluster(session: &OperatorSession) -> Result<Self, CliError> {
         let clients = session.operator.clients().await?;
         let usable = clients.iter().filter(|client| !client.is_permanently_revoked());
         Ok(Self {
+            connected: clients
+                .iter()
+                .filter(|client| client.connected)
+                .map(|client| client.enrollment.client)
+                .collect(),
             machines: usable.map(|client| (client.enrollment.clone(), client.custody())).collect(),
             policies: session.operator.policies().await?.1,
             hosts: session.operator.keyset().await?.1.orchestrators.into_iter().map(|node| node.name).collect(),
         })
     }
 
-    /// The client that the cluster has recorded as its server's.
+    pub fn has_record(&self) -> bool {
+        server_grant::find(&self.policies).is_some()
+    }
+
+    /// The client that the cluster has recorded as its server's. Any admin can change that record and the names, so it
+    /// counts only for the machine that has enrolled first, and that alone has the name of the server's host.
     pub fn recorded(&self) -> Option<FormerClient> {
         let (server, _) = server_grant::find(&self.policies)?;
-        self.machines.iter().find(|(enrollment, _)| enrollment.client == server).map(|found| self.describe(found))
+        let likely = self.likely().filter(|likely| likely.client == server)?;
+        let is_first = self.machines.iter().all(|(enrollment, _)| enrollment.at >= likely.at);
+        self.named(&likely.name).ok().filter(|_| is_first)
     }
 
     /// The first machine that has enrolled with the name of the server's host.
@@ -76,6 +99,7 @@ impl KnownMachines {
             enrollment.name == wanted || wanted.starts_with(&id.short()) && id.to_string().starts_with(wanted)
         };
         match self.machines.iter().filter(is_meant).collect::<Vec<_>>()[..] {
+            [(only, _)] if self.connected.contains(&only.client) => Err(connected_error(&only.name)),
             [only] => Ok(self.describe(only)),
             [] => Err(CliError::not_found(format!("the cluster has no machine {wanted:?}")).hint(self.listing())),
             _ => {
@@ -130,6 +154,7 @@ impl KnownMachines {
         FormerClient {
             id: enrollment.client.to_string(),
             name: enrollment.name.clone(),
+            enrolled: enrollment.at,
             recovery_key: custody.and_then(|custody| custody.escrow).map(|key| key.to_string()),
             proposed_grant,
             confirmed_grant: None,
@@ -137,6 +162,12 @@ impl KnownMachines {
             stage: ReturnStage::Skipped,
         }
     }
+}
+
+/// The refusal to take over a machine that is running.
+pub fn connected_error(name: &str) -> CliError {
+    CliError::invalid(format!("{name:?} is connected, so it is not the lost server. It keeps its keys"))
+        .hint(format!("Name the lost server with {}.", command!("nuthatch setup --kit-file - --client NAME")))
 }
 
 /// Checks a folder for the page that does not exist yet. It is checked again, by its real path, once it is restored.

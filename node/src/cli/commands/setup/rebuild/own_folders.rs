@@ -15,7 +15,7 @@ use node_admin::{
     policy::server_grant,
     token::recovery::{self, RecoveryTokenRequest},
 };
-use node_host::{DataDir, text::escape_controls};
+use node_host::{DataDir, human, text::escape_controls};
 use node_session::{
     command,
     error::{CliError, CommandExit},
@@ -27,7 +27,7 @@ use node_session::{
 use node_web::service::{PAGE_ACCOUNT, check_granted_folder, grant_folders};
 use protocol::{ids::ClientId, recovery_token::RecoveryToken};
 
-use super::former_client::{KnownMachines, check_future_grant};
+use super::former_client::{KnownMachines, check_future_grant, connected_error};
 use crate::cli::commands::{
     recover,
     setup::{
@@ -163,7 +163,7 @@ async fn identify(
         return Ok(Some(recorded));
     }
 
-    let may_have_had_one = has_kit_file || state.is_household || machines.likely().is_some();
+    let may_have_had_one = has_kit_file || state.is_household || machines.has_record() || machines.likely().is_some();
     if machines.is_empty() || !may_have_had_one {
         return Ok(None);
     }
@@ -172,7 +172,7 @@ async fn identify(
     }
     let name = machines.likely().map_or_else(|| "NAME".into(), |likely| escape_controls(&likely.name));
     if has_kit_file {
-        return Err(CliError::usage("the cluster does not remember which machine was its server. Nothing was changed")
+        return Err(CliError::usage("it is not certain which machine was the server. Nothing was changed")
             .hint(format!("Name it with --client {name}.")));
     }
     output.note(&format!(
@@ -213,9 +213,12 @@ async fn ask_words(former: &FormerClient, has_served: bool) -> Result<Option<Rin
         "A newly installed server is the only one on which you may type them."
     };
     print_stderr(&format!(
-        "The lost server was the machine {:?}. The words bring its folders and their history back to this one,\n\
-         and are not stored. {caution}\nTo skip this, press Enter.",
-        former.name
+        "The lost server was the machine {:?} ({}, enrolled {}).\n\
+         The words revoke that machine's keys, bring its folders and their history back to this one,\n\
+         and are not stored. {caution}\nTo skip this, or if that is the wrong machine, press Enter.",
+        former.name,
+        client_id(former)?.short(),
+        human::time(former.enrolled)
     ));
     let what = if former.recovery_key.is_some() { "recovery key" } else { "server's recovery kit" };
     until_valid(true, async || {
@@ -262,6 +265,9 @@ pub async fn bring_back(
     if former.stage == ReturnStage::Done {
         return Ok(CommandExit::Success);
     }
+    if keys.is_some() && local_client()?.is_none() {
+        Box::pin(OperatorSession::with(&args.home, async |session| refuse_connected(session, &former).await)).await?;
+    }
     Box::pin(OperatorSession::with(&args.home, async |session| record_in_cluster(session, &former).await)).await?;
     if former.stage == ReturnStage::Skipped {
         return Ok(CommandExit::Success);
@@ -280,11 +286,22 @@ pub async fn bring_back(
         return Ok(exit);
     }
 
-    if !former.is_moved_by_hand && !is_in_place(&data).await? {
+    let real = client_env(&data).await?;
+    let is_in_place = recover::has_put_in_place(real.env());
+    let unplaced = recover::unplaced_text(real.env());
+    real.close().await;
+    if let Some(unplaced) = &unplaced {
+        output.note_verbatim(unplaced);
+    }
+    if unplaced.is_some() || !(is_in_place || former.is_moved_by_hand) {
         state.former_client = Some(FormerClient { is_moved_by_hand: true, ..former });
         state.save(home)?;
-        return Err(CliError::invalid("the server's files are not in place, so its backups have not resumed")
-            .hint(format!("Move them to where they belong, and then run {}.", command!("nuthatch setup"))));
+        return Err(CliError::invalid("the server's files are not in place, so its backups have not resumed").hint(
+            format!(
+                "Move them to where they belong, delete any that you do not want, and then run {}.",
+                command!("nuthatch setup")
+            ),
+        ));
     }
 
     grant_to_page(&former, state, &data, output)?;
@@ -316,11 +333,14 @@ async fn resume_takeover(data: &Path) -> Result<(), CliError> {
     Ok(resumed.map(drop)?)
 }
 
-async fn is_in_place(data: &Path) -> Result<bool, CliError> {
-    let real = client_env(data).await?;
-    let is_in_place = recover::has_put_in_place(real.env());
-    real.close().await;
-    Ok(is_in_place)
+/// Fails if the machine is running, because the takeover would lock it out.
+async fn refuse_connected(session: &OperatorSession, former: &FormerClient) -> Result<(), CliError> {
+    let id = client_id(former)?;
+    let clients = session.operator.clients_with_connections().await?;
+    if clients.iter().any(|client| client.connected && client.enrollment.client == id) {
+        return Err(connected_error(&former.name));
+    }
+    Ok(())
 }
 
 async fn create_token(args: &SetupArgs, former: &FormerClient) -> Result<RecoveryToken, CliError> {
