@@ -72,6 +72,27 @@ async fn file_from_before_the_first_run_follows_the_policy() {
 }
 
 #[tokio::test]
+async fn files_that_a_mount_brings_after_a_comparison_are_kept_if_they_differ() {
+    let mut world = World::new();
+    let mounted = [("equal", "stored"), ("longer", "stored, and more"), ("same-length", "edited")];
+    for (name, _) in mounted {
+        world.files.write(format!("/home/{name}"), "stored");
+    }
+    world.backup(&["/home"]).await;
+    for (name, content) in mounted {
+        let path = format!("/out/home/{name}");
+        world.files.write(&path, content);
+        world.files.change(&path, |found| found.mtime = FileTime { secs: i64::from(BEGAN_SECS) - 60, nanos: 1 });
+    }
+
+    let policy = OverwritePolicy::after_comparison(UnixMillis(u64::from(BEGAN_SECS) * 1000));
+    assert_eq!(world.restore_over(None, "/out", policy).await.kept, 2);
+    for (name, content) in mounted {
+        assert_eq!(world.files.read(format!("/out/home/{name}")), content.as_bytes());
+    }
+}
+
+#[tokio::test]
 async fn restore_without_a_known_first_run_repairs_only_cut_files() {
     for overwrite in [OverwritePolicy::Never, OverwritePolicy::IfNewer] {
         let mut world = World::new();

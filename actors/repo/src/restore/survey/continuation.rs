@@ -81,6 +81,17 @@ impl OverwritePolicy {
         !may_be_truncated && self.keeps_entry(existing, wanted)
     }
 
+    /// Whether the content of an existing file decides its fate. The comparison has left out each file that differed, so
+    /// one that differs now has come with a directory that was moved or mounted since.
+    pub(in crate::restore) fn keeps_if_different(self, existing: &Metadata, wanted: &Attributes) -> bool {
+        let is_compared =
+            matches!(self, Self::Continue(ContinuedRestore { preexisting: PreexistingEntries::Compared, .. }));
+        is_compared
+            && existing.kind == Kind::File
+            && !has_unfinished_mode(existing)
+            && !looks_restored(existing, wanted)
+    }
+
     /// Whether an earlier run may have created this entry.
     pub(in crate::restore) fn may_be_from_earlier_run(self, existing: &Metadata) -> bool {
         matches!(self, Self::Continue(continuation) if continuation.may_be_from_earlier_run(existing))

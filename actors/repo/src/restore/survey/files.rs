@@ -94,6 +94,12 @@ impl TargetSurvey {
         if self.overwrite.keeps_file(existing, &part.attributes, part.file_len) {
             return ExistingFate::Kept;
         }
+        if self.overwrite.keeps_if_different(existing, &part.attributes) {
+            let matches =
+                || compare_prefix(self.keys.clone(), destination, existing, &part.pieces) == PrefixMatch::Same;
+            let is_same = existing.len == part.file_len && part.is_last && (existing.len == 0 || matches());
+            return if is_same { ExistingFate::Replaced } else { ExistingFate::Kept };
+        }
         if !self.overwrite.keeps_entry(existing, &part.attributes) {
             return ExistingFate::Replaced;
         }

@@ -17,7 +17,10 @@ use std::{
 
 use actors_client::{Client, SnapshotReader as _, snapshots::StateLayer};
 use control::snapshots::Moment;
-use env::{Env, Files, files::Name};
+use env::{
+    Env, Files,
+    files::{Directory, Name},
+};
 use node_host::{
     human,
     text::{escape_controls, safe_path},
@@ -49,6 +52,8 @@ pub struct Placement {
     pub compared_at: UnixMillis,
     /// The files that differ, and are renamed before the restore.
     to_set_aside: BTreeSet<PathBuf>,
+    /// The untouched defaults of new accounts, which are deleted before the restore.
+    templates: BTreeSet<PathBuf>,
     /// The result of the comparison, as the user has seen it.
     preview: String,
 }
@@ -112,6 +117,7 @@ impl Offer<'_> {
         let is_replaced = !differing.is_empty() && self.replaces_differing(env, args).await?;
         let differing = differing.iter().flat_map(|path| with_database_files(path));
         let mut left = survey.role_directories;
+        placement.templates = survey.templates;
         if is_replaced {
             placement.to_set_aside = differing.collect();
         } else {
@@ -152,6 +158,7 @@ impl Offer<'_> {
             parts: Vec::new(),
             compared_at: env.clock.now(),
             to_set_aside: BTreeSet::new(),
+            templates: BTreeSet::new(),
             preview: String::new(),
         };
         let mut survey = Survey::new(RecoveryProgress::load(env, safe_path(self.target)).await.began);
@@ -251,8 +258,14 @@ impl Placement {
         disks.into_values().map(|paths| (paths[0].with_file_name(SET_ASIDE_SUFFIX), PathRegion::of(paths))).collect()
     }
 
-    /// Renames the files that make way for the backup's versions.
+    /// Deletes or renames the files that make way for the backup's versions.
     pub fn set_aside(&self, files: &dyn Files, output: CommandOutput) -> Result<(), CliError> {
+        for path in self.templates.iter().filter(|path| survey::is_template(path)) {
+            let Some(part) = self.parts.iter().find(|part| path.starts_with(&part.start)) else { continue };
+            // The restore keeps a template that stays, and says where the backup's version is.
+            let _ = open_parent(files, &part.start, path).and_then(|parent| parent.remove(Name::last_of(path)?));
+        }
+
         let mut renamed = 0;
         for path in &self.to_set_aside {
             let Some(part) = self.parts.iter().find(|part| path.starts_with(&part.start)) else { continue };
@@ -276,11 +289,16 @@ impl Placement {
 }
 
 /// Follows no link that a user may have placed since the comparison.
-fn rename_aside(files: &dyn Files, start: &Path, path: &Path) -> io::Result<()> {
+fn open_parent(files: &dyn Files, start: &Path, path: &Path) -> io::Result<Arc<dyn Directory>> {
     let mut directory = repo::open_trusted_directory(files, start)?;
     for name in path.parent().unwrap_or(start).iter().skip(start.iter().count()) {
         directory = directory.directory(Name::new(name)?)?;
     }
+    Ok(directory)
+}
+
+fn rename_aside(files: &dyn Files, start: &Path, path: &Path) -> io::Result<()> {
+    let directory = open_parent(files, start, path)?;
     let name = Name::last_of(path)?;
     let mut new_name = name.as_os().to_os_string();
     new_name.push(SET_ASIDE_SUFFIX);

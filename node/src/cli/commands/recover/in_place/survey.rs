@@ -156,7 +156,7 @@ impl Survey {
 }
 
 /// Whether a file in a home has the content that the system gives to a new account.
-fn is_template(path: &Path) -> bool {
+pub fn is_template(path: &Path) -> bool {
     let templates = if let Ok(in_home) = path.strip_prefix("/root") {
         // Debian and Ubuntu fill root's home from there.
         let of_root = PathBuf::from(format!("/usr/share/base-files/dot{}", in_home.display()));
