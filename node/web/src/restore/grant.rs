@@ -138,7 +138,7 @@ impl GrantScope {
             if folders.is_empty() {
                 continue;
             }
-            let names: Vec<String> = folders.iter().map(|folder| safe_path(folder)).collect();
+            let names: Vec<String> = folders.iter().map(safe_path).collect();
             unshown.push(reason.sentence(&names.join(", ")));
             if reason != UnshownReason::NoBackup {
                 grantable.extend(folders.into_iter().filter(|folder| check_folder(folder, None).is_ok()));

@@ -32,6 +32,8 @@ pub struct Answers {
     pub substitute_owners: BTreeMap<String, String>,
     /// The folders that belong in place, and were restored only to the new folder.
     pub unplaced: Vec<PathBuf>,
+    /// The jobs whose files were not restored.
+    pub jobs_left_out: Vec<String>,
     /// The time at which all files were restored, after which only the start of the agent remains.
     pub restored_at: Option<UnixMillis>,
 }

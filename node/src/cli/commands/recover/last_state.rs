@@ -108,6 +108,7 @@ pub async fn restore(
     if exit == CommandExit::Success {
         if is_guided {
             args.answers.unplaced = unplaced::find(&plan.state, &destination);
+            args.answers.jobs_left_out = plan.jobs_left_out.iter().cloned().collect();
             args.answers.restored_at = Some(env.clock.now());
             args.answers.save(env);
         } else {

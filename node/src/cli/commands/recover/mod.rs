@@ -116,6 +116,11 @@ pub fn has_put_in_place(env: &Env) -> bool {
     Answers::load(env).is_in_place == Some(true)
 }
 
+/// The jobs whose files [`bring_back`] has not restored.
+pub fn jobs_left_out(env: &Env) -> Vec<String> {
+    Answers::load(env).jobs_left_out
+}
+
 /// A sentence that names the folders which are still only in the new folder of [`bring_back`], if there are any.
 pub fn unplaced_text(env: &Env) -> Option<String> {
     in_place::unplaced::remaining_text(&Answers::load(env))

@@ -86,6 +86,8 @@ pub struct FormerClient {
     pub confirmed_grant: Option<Vec<PathBuf>>,
     /// Whether root was told to move files that `recover` has not put in place.
     pub is_moved_by_hand: bool,
+    /// The jobs whose files have not come back.
+    pub jobs_left_out: Vec<String>,
     /// How far its return has come.
     pub stage: ReturnStage,
 }

@@ -65,6 +65,7 @@ fn is_moved(copy: &Path, place: &Path) -> bool {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "a test makes its files as any program would")]
 mod tests {
     use std::fs;
 

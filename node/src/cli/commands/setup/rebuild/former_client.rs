@@ -159,6 +159,7 @@ impl KnownMachines {
             proposed_grant,
             confirmed_grant: None,
             is_moved_by_hand: false,
+            jobs_left_out: Vec::new(),
             stage: ReturnStage::Skipped,
         }
     }

@@ -289,6 +289,7 @@ pub async fn bring_back(
     let real = client_env(&data).await?;
     let is_in_place = recover::has_put_in_place(real.env());
     let unplaced = recover::unplaced_text(real.env());
+    let jobs_left_out = recover::jobs_left_out(real.env());
     real.close().await;
     if let Some(unplaced) = &unplaced {
         output.note_verbatim(unplaced);
@@ -305,7 +306,7 @@ pub async fn bring_back(
     }
 
     grant_to_page(&former, state, &data, output)?;
-    state.former_client = Some(FormerClient { stage: ReturnStage::Done, ..former });
+    state.former_client = Some(FormerClient { stage: ReturnStage::Done, jobs_left_out, ..former });
     // From now on `setup` starts the agent, which follows the client's policy.
     state.own_sources = Some(Vec::new());
     state.is_backed_up = true;
@@ -377,7 +378,13 @@ fn grant_to_page(
 
 /// The sentence about the server's own folders in the result of a rebuild.
 pub fn result_text(state: &SetupState) -> Option<String> {
+    let former = state.former_client.as_ref()?;
     Some(match state.return_stage()? {
+        ReturnStage::Done if !former.jobs_left_out.is_empty() => format!(
+            "The server's own folders are back, except those of these jobs: {}. Restore each with {}.",
+            escape_controls(&former.jobs_left_out.join(", ")),
+            command!("nuthatch restore latest --job JOB DEST")
+        ),
         ReturnStage::Done => "The server's own folders are back.".into(),
         ReturnStage::Begun => {
             format!("The server's own folders are not in place yet. To continue, run {}.", command!("nuthatch setup"))
