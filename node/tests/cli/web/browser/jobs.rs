@@ -47,6 +47,8 @@ fn an_admin_does_each_job_where_it_is_shown() {
     restore_from_the_holds(browser, &fleet);
     release_a_hold(browser, &fleet);
     change_the_settings(browser, &fleet);
+    open_tab(browser, "Machines");
+    browser.follow("#missing button", "Turn pruning on");
     assert_remaining_items(browser);
     recover_a_lost_kit(browser, &fleet);
 }
