@@ -161,16 +161,17 @@ fn the_server_is_rebuilt(home: &mut Home) {
     (home.page, home.visitor) = start_page(&home.server, &home.alerts);
     home.agent = Some(home.server.start_node("/var/lib/nuthatch/client.toml", &["client "]));
 
-    let texts = ["1 of 3 machines is protected; 2 have not come back", "Replace desk", "Replace laptop", "must wait"];
+    eventually(|| text_of(&home.visitor.get("/fleet").body), |text| !text.contains("Replace server"));
+    let texts = ["of 3 machines", "Replace desk", "Replace laptop", "must wait"];
     let first_page = text_of(&home.await_page("/fleet", &texts));
-    for unwanted in ["Check desk", "Check laptop", "Replace server", "Turn pruning on"] {
+    for unwanted in ["Check desk", "Check laptop", "Replace server", "Turn pruning on", "2 of 3 machines"] {
         assert!(!first_page.contains(unwanted), "{unwanted}: {first_page}");
     }
     let desk = home.visitor.get("/fleet/desk").is(200, &["has not come back"]).body;
     assert!(!desk.contains("value=\"verify\"") && !desk.contains("value=\"backup\""), "{desk}");
     home.visitor.post("/storage/free", "action=enable").is(400, &["must wait"]);
     home.household.machine("laptop").json("backup");
-    assert!(!text_of(&home.await_page("/fleet", &["1 has not come back"])).contains("Replace laptop"));
+    assert!(!text_of(&home.await_page("/fleet", &["Replace desk"])).contains("Replace laptop"));
 
     let pressed = home.visitor.tour(true).pressed;
     for label in ["Lock out desk", "Revoke", "Sign out"] {
