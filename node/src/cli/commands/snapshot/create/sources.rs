@@ -30,10 +30,15 @@ use node_session::{
 use protocol::path::{StoredPath, StoredPathBuf, from_host};
 use repo::{BackupRules, BackupStream};
 
-use super::{files_from::FilesFromArgs, stream};
+use super::{
+    files_from::{FilesFromArgs, explain_missing},
+    stream,
+};
 
 /// A source whose lookup takes longer than this is named on stderr.
 const STALL_AFTER: Duration = Duration::from_secs(10);
+/// The most missing paths of lists that are explained. An editor may have left the same mistake in every line.
+const EXPLAINED_PATHS_MAX: usize = 5;
 
 /// The options that select what is backed up.
 #[derive(Debug, clap::Args)]
@@ -124,6 +129,9 @@ pub fn backup_input(args: BackupSourceArgs, clock: &dyn Clock, output: CommandOu
 
 fn file_sources(args: BackupSourceArgs, output: CommandOutput) -> Result<BackupInput, CliError> {
     let sources = find_sources(&args)?;
+    for explanation in sources.iter().filter_map(|source| source.missing_reason.as_deref()).take(EXPLAINED_PATHS_MAX) {
+        output.note_verbatim(explanation);
+    }
     check_content(&sources, args.allow_empty, output)?;
 
     let paths: Vec<StoredPathBuf> = sources.iter().map(|source| source.path.clone()).collect();
@@ -146,17 +154,21 @@ fn find_sources(args: &BackupSourceArgs) -> Result<Vec<GivenSource>, CliError> {
     if cfg!(not(target_os = "linux")) && args.read_special {
         return Err(CliError::linux_only("--read-special"));
     }
-    let given = [&args.paths[..], &args.lists.paths()?].concat();
+    let listed = args.lists.paths()?;
+    let given: Vec<PathBuf> = args.paths.iter().chain(listed.iter().map(|listed| &listed.path)).cloned().collect();
     if given.is_empty() && args.read_special {
         return Err(CliError::usage("--read-special needs a PATH").hint("Name the block device to back up."));
     }
 
     let arguments: BTreeSet<&Path> = args.paths.iter().map(PathBuf::as_path).collect();
+    let lines: BTreeSet<&Path> =
+        listed.iter().filter(|listed| listed.is_line).map(|listed| listed.path.as_path()).collect();
     look_up_reporting_stalls(&given, |path| {
         // A list from `find` may have every disk of the machine, and --allow-empty asks for the device's node.
         let may_name_device = arguments.contains(path) && !args.allow_empty;
         let reads_device = args.read_special || (may_name_device && names_block_device(path));
-        GivenSource::find(path, reads_device)
+        let missing_reason = if lines.contains(path) { explain_missing(path) } else { None };
+        Ok(GivenSource { missing_reason, ..GivenSource::find(path, reads_device)? })
     })
 }
 
@@ -201,6 +213,8 @@ struct GivenSource {
     link: Option<StoredPathBuf>,
     /// A message that says why no content is stored for it, if that is so.
     no_content_reason: Option<String>,
+    /// A message that says why it probably does not exist, if it is a mistaken line of a list.
+    missing_reason: Option<String>,
     /// Whether it is a block device whose content is read.
     is_device: bool,
 }
@@ -239,7 +253,7 @@ impl GivenSource {
             // The backup reports a path that cannot be read.
             _ => None,
         };
-        Ok(Self { path: from_host(&path), link, no_content_reason: no_content, is_device })
+        Ok(Self { path: from_host(&path), link, no_content_reason: no_content, missing_reason: None, is_device })
     }
 }
 
