@@ -54,7 +54,8 @@ pub use damaged_objects::DamagedObjects;
 pub use data_dirs::DataDir as RoleDirectory;
 pub use decrypt::ChunkDecryptor;
 pub use diff::{
-    AddedData, AddedPath, ChangeKind, DiffRun, DiffSummary, PathChange, compare_snapshots, diff, find_added_data,
+    AddedData, AddedPath, ChangeKind, DiffRun, DiffSummary, MoveEnd, MoveFinder, Moves, PathChange, compare_snapshots,
+    diff, find_added_data,
 };
 pub use encrypt::ChunkEncryptor;
 pub use error::{RepoError, RepoErrorKind};

@@ -22,6 +22,7 @@ mod last_state;
 mod live_files;
 mod long;
 mod moved_directories;
+mod moves;
 mod own_files;
 mod prefetch;
 mod remount;

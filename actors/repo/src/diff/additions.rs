@@ -1,14 +1,15 @@
 //! Finds the few paths that account for most of a snapshot's new data.
 //!
 //! A changed file and a new directory each count as one addition. Additions that are too small to name count towards
-//! the nearest directory in which they add up, so that a cache of many small files is found too.
+//! the nearest directory in which they add up, so that a cache of many small files is found too. Data that
+//! has only moved is not new.
 
 use std::cmp::Reverse;
 
 use patterns::escape_pattern;
 use protocol::path::{Path, PathBuf};
 
-use super::{PathChange, compare_snapshots};
+use super::{MoveFinder, Moves, PathChange, compare_snapshots};
 use crate::{
     error::RepoError,
     paths,
@@ -25,7 +26,7 @@ const CANDIDATES_MAX: usize = 4096;
 /// The new data of a snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AddedData {
-    /// The bytes that the earlier snapshot does not have at the same path.
+    /// The bytes that the earlier snapshot does not have at the same path, without those of moved files.
     pub bytes: u64,
     /// The paths with the most of them, largest first.
     pub largest: Vec<AddedPath>,
@@ -55,11 +56,19 @@ impl AddedPath {
 /// Compares two snapshots that `view` reads, and returns what the second one adds.
 #[env::boxed]
 pub async fn find_added_data(view: &SnapshotView, before: &Snapshot, after: &Snapshot) -> Result<AddedData, RepoError> {
+    let mut finder = MoveFinder::default();
+    let mut record = |change: &PathChange<'_>| {
+        finder.record(change);
+        true
+    };
+    Box::pin(compare_snapshots(view, before, after, Path::new("/"), &mut record)).await?;
+    let moves = finder.finish();
+
     let mut collector =
         AddedDataCollector::new(after.manifest.paths.iter().map(|path| paths::to_os_string(path).into()).collect());
     // The visitor returns true to continue, because every change counts.
     let mut visit = |change: &PathChange<'_>| {
-        collector.record_change(change);
+        collector.record_change(change, &moves);
         true
     };
     Box::pin(compare_snapshots(view, before, after, Path::new("/"), &mut visit)).await?;
@@ -87,8 +96,12 @@ impl AddedDataCollector {
         }
     }
 
-    fn record_change(&mut self, change: &PathChange<'_>) {
+    fn record_change(&mut self, change: &PathChange<'_>, moves: &Moves) {
         if self.counted_directory.as_ref().is_some_and(|directory| change.path.starts_with(directory)) {
+            return;
+        }
+        // Of a directory with moved files, only the other entries count, one by one.
+        if moves.moved_bytes(change) > 0 {
             return;
         }
         let path = change.path.to_path_buf();

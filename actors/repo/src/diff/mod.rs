@@ -8,6 +8,7 @@
 
 mod additions;
 mod content;
+mod moves;
 mod read_ahead;
 pub(crate) mod sides;
 
@@ -18,8 +19,11 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
-pub use self::additions::{AddedData, AddedPath, find_added_data};
 use self::sides::{DirectoryPair, EntryPair};
+pub use self::{
+    additions::{AddedData, AddedPath, find_added_data},
+    moves::{MoveEnd, MoveFinder, Moves},
+};
 use crate::{
     context::RepoContext,
     error::RepoError,
@@ -95,6 +99,19 @@ pub struct DiffSummary {
     pub bytes_added: u64,
     /// File bytes that only the first snapshot has, compared path by path.
     pub bytes_removed: u64,
+}
+
+impl DiffSummary {
+    /// Counts one entry.
+    pub fn count(&mut self, change_kind: ChangeKind) {
+        match change_kind {
+            ChangeKind::Added => self.added += 1,
+            ChangeKind::Removed => self.removed += 1,
+            ChangeKind::Modified => self.modified += 1,
+            ChangeKind::Metadata => self.metadata_changed += 1,
+            ChangeKind::Type => self.type_changed += 1,
+        }
+    }
 }
 
 /// Compares, and calls `visit` with each change until it returns false.
@@ -246,13 +263,7 @@ impl TreeDiffer<'_> {
 
     /// Adds a difference to the summary, and returns the bytes that only the first and only the second file has.
     async fn add_to_summary(&mut self, change_kind: ChangeKind, pair: &EntryPair) -> Result<[u64; 2], RepoError> {
-        match change_kind {
-            ChangeKind::Added => self.summary.added += 1,
-            ChangeKind::Removed => self.summary.removed += 1,
-            ChangeKind::Modified => self.summary.modified += 1,
-            ChangeKind::Metadata => self.summary.metadata_changed += 1,
-            ChangeKind::Type => self.summary.type_changed += 1,
-        }
+        self.summary.count(change_kind);
         let content_of = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.what.clone());
         let [removed, added] = match (content_of(&pair.before), content_of(&pair.after)) {
             (Some(EntryContent::File { content: before, .. }), Some(EntryContent::File { content: after, .. })) => {

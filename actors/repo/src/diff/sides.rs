@@ -6,8 +6,9 @@ use protocol::{
     codec::blob::Blob,
     format::{
         list::ListCursor,
-        tree::{Branch, Directory, Entry, EntryAttributes, EntryContent, Names},
+        tree::{Branch, Directory, Entry, EntryAttributes, EntryContent, Names, Xattr},
     },
+    time::FileTime,
 };
 
 use super::ChangeKind;
@@ -33,23 +34,24 @@ impl EntryPair {
             (None, Some(_)) => return Some(ChangeKind::Added),
             (None, None) => return None,
         };
-        let is_directory = match (&before.what, &after.what) {
-            (EntryContent::Directory { .. }, EntryContent::Directory { .. }) => true,
+        match (&before.what, &after.what) {
+            (EntryContent::Directory { .. }, EntryContent::Directory { .. }) => {}
             (one, other) if std::mem::discriminant(one) != std::mem::discriminant(other) => {
                 return Some(ChangeKind::Type);
             }
             (one, other) if one != other => return Some(ChangeKind::Modified),
-            _ => false,
-        };
-        let compared_attributes = |attributes: &EntryAttributes| {
-            let EntryAttributes { mode, uid, gid, mtime, .. } = *attributes;
-            // A directory's time of modification says no more than that something in it differs.
-            (mode, uid, gid, (!is_directory).then_some(mtime))
-        };
-        let has_same_metadata = compared_attributes(&before.attributes) == compared_attributes(&after.attributes)
-            && before.xattrs == after.xattrs;
-        (!has_same_metadata).then_some(ChangeKind::Metadata)
+            _ => {}
+        }
+        (compared_attributes(before) != compared_attributes(after)).then_some(ChangeKind::Metadata)
     }
+}
+
+/// The attributes whose change counts as a change of metadata.
+pub fn compared_attributes(entry: &Entry) -> ([u32; 3], Option<FileTime>, &[Xattr]) {
+    let EntryAttributes { mode, uid, gid, mtime, .. } = entry.attributes;
+    // A directory's time of modification says no more than that something in it differs.
+    let is_directory = matches!(entry.what, EntryContent::Directory { .. });
+    ([mode, uid, gid], (!is_directory).then_some(mtime), &entry.xattrs)
 }
 
 /// A directory of both snapshots.

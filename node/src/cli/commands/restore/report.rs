@@ -59,7 +59,7 @@ pub(super) struct PlannedAction {
 }
 
 /// A snapshot's id and time, and its job unless that is `main`.
-pub(super) fn snapshot_label(snapshot: &SnapshotRecord, names: &JobNames) -> String {
+pub fn snapshot_label(snapshot: &SnapshotRecord, names: &JobNames) -> String {
     let job = names.name(snapshot).filter(|job| !job.is_main()).map(|job| format!(" (job {job})"));
     format!("{} from {}{}", snapshot.id.short(), human::time(snapshot.taken_at()), job.unwrap_or_default())
 }
