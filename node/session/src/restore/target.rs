@@ -28,7 +28,8 @@ const COLLISIONS_NAMED_MAX: usize = 3;
 /// The values of `--overwrite`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum OverwriteMode {
-    /// Replace files that differ. A file with the same size and modification time counts as unchanged.
+    /// Replace files that differ. A file with the same size and modification time counts as unchanged, unless
+    /// the restore names only single files.
     IfChanged,
     /// Replace files that differ, comparing the content of every file.
     Always,
@@ -76,15 +77,33 @@ pub async fn original_directory<'a>(
     snapshot: &SnapshotRecord,
     path: &'a Path,
 ) -> &'a Path {
+    if is_file(reader, snapshot, path).await { path.parent().unwrap_or(path) } else { path }
+}
+
+/// Whether a restore names single files, and no directory.
+pub async fn names_only_files(reader: &mut dyn SnapshotReader, request: &RestoreRequest) -> bool {
+    let start = request.path.as_deref().unwrap_or(Path::new("/"));
+    let paths = &request.options.selection.paths;
+    for path in paths {
+        let absolute: PathBuf = start.join(path).components().collect();
+        if !is_file(reader, &request.snapshot, &absolute).await {
+            return false;
+        }
+    }
+    !paths.is_empty() || is_file(reader, &request.snapshot, start).await
+}
+
+/// Whether a snapshot has anything but a directory at this path.
+async fn is_file(reader: &mut dyn SnapshotReader, snapshot: &SnapshotRecord, path: &Path) -> bool {
     // The listing of anything but a directory is the path itself.
-    let mut is_directory = true;
+    let mut is_file = false;
     let mut visit = |listed: &Path, _: &Entry| {
-        is_directory = listed != path;
+        is_file = listed == path;
         false
     };
     // The restore reports a path that cannot be read.
     let _ = reader.ls(snapshot, path.to_path_buf(), false, &mut visit).await;
-    if is_directory { path } else { path.parent().unwrap_or(path) }
+    is_file
 }
 
 /// The warning for the text of [`actors_client::SpaceCheck::shortage`].
