@@ -22,6 +22,7 @@ pub mod snapshots;
 pub mod state;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod ticketed_objects;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -61,6 +62,7 @@ pub use self::{
     local_link::LocalLink,
     read::{
         RestoreRequest, SnapshotReader,
+        download_limit::DownloadLimit,
         from_storage::{RingOpener, StorageReader, StoredMachine, StoredMachines},
         guest::ShareReader,
         kit_reader::KitReader,
@@ -123,11 +125,20 @@ pub struct ResourceLimits {
     pub memory_bytes: usize,
     /// Requests to the storage at the same time, or `None` to find the best number. A policy can bound it.
     pub transfers: Option<usize>,
+    /// The limit on the rate at which a restore or a verification downloads.
+    pub download: Option<DownloadLimit>,
+}
+
+impl ResourceLimits {
+    /// The limits of the checks and restores that the agent runs.
+    fn of_agent() -> Self {
+        Self { download: Some(DownloadLimit::OfPolicy), ..Self::default() }
+    }
 }
 
 impl Default for ResourceLimits {
     fn default() -> Self {
-        Self { memory_bytes: protocol::limits::MEMORY_BYTES_MAX, transfers: None }
+        Self { memory_bytes: protocol::limits::MEMORY_BYTES_MAX, transfers: None, download: None }
     }
 }
 

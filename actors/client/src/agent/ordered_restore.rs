@@ -138,7 +138,8 @@ impl Client {
         let target = if is_directory { copy.clone() } else { subdirectory };
         let options = Default::default();
 
-        let request = RestoreRequest { snapshot, path: Some(path), target, options, limits: ResourceLimits::default() };
+        let request =
+            RestoreRequest { snapshot, path: Some(path), target, options, limits: ResourceLimits::of_agent() };
         let requests = parts.split_request(request);
         let shortage = SpaceCheck::new(self, &requests).await.shortage().await;
         if let Some(shortage) = &shortage {

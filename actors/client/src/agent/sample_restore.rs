@@ -143,7 +143,7 @@ impl Client {
             path: Some(file.path.clone()),
             target,
             options: Default::default(),
-            limits: ResourceLimits::default(),
+            limits: ResourceLimits::of_agent(),
         };
         let outcome = self.restore_for_check(request, cancel.clone()).await?;
         let problem = outcome.problems.listed.first().map(|problem| problem.reason.clone());

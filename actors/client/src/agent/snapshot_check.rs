@@ -229,7 +229,7 @@ impl SnapshotChecker<'_> {
         loop {
             let cancel = self.cancel.clone();
             let report =
-                self.client.verify(&snapshots, read, ResourceLimits::default(), Arc::default(), cancel).await?;
+                self.client.verify(&snapshots, read, ResourceLimits::of_agent(), Arc::default(), cancel).await?;
             if report.is_intact() {
                 return Ok(report);
             }

@@ -13,9 +13,8 @@ use super::{
     policy_change::PolicyChange,
     readiness::{self, BackupMode},
     stall,
-    throttle::PolicyThrottle,
 };
-use crate::{BackupRequest, Client, ClientConfiguration, damage, policy::SignedPolicy};
+use crate::{BackupRequest, Client, ClientConfiguration, damage, policy::SignedPolicy, throttle::PolicyThrottle};
 
 /// The maximum number of restarts because the storage has moved.
 const STORAGE_MOVES_MAX: u32 = 4;

@@ -32,7 +32,6 @@ pub(super) mod sources;
 mod stall;
 #[cfg(test)]
 mod tests;
-mod throttle;
 pub(super) mod wait_for;
 
 use std::{
@@ -55,11 +54,11 @@ use self::{
     journal::UploadJournal,
     parts::{PartTotals, StallTimer},
     series::SeriesQuery,
-    throttle::PolicyThrottle,
 };
 use super::{
     BackupRequest, Client, ClientConfiguration, damage,
     state::{self, formats::ChosenSeries},
+    throttle::PolicyThrottle,
 };
 
 /// The interval between lease checks, by which a superseded backup stops even if it has nothing to upload.

@@ -3,6 +3,7 @@
 //! Invariant: all readers run the same code, so a snapshot that restores with orchestrators also restores without.
 
 pub(super) mod copies;
+pub(super) mod download_limit;
 mod enrolled;
 mod former;
 pub(super) mod from_storage;
@@ -304,7 +305,10 @@ pub trait SnapshotReader: Send + Sync {
         let mut segments = self.segments_to_verify(first).await?;
         let mut repeats_left = VERIFY_REPEATS_MAX;
         loop {
-            let context = self.context_to_verify(last).await?;
+            let mut context = self.context_to_verify(last).await?;
+            if let Some(limit) = limits.download {
+                limit.apply(&mut context, self.policy());
+            }
             let damaged = context.damaged_objects.clone();
             let parameters = VerifyRun {
                 snapshots: snapshots.iter().map(|snapshot| snapshot.commit.object).collect(),

@@ -28,7 +28,10 @@ impl PreparedRestore {
         request: RestoreRequest,
         cancel: CancellationToken,
     ) -> Result<Self, RepoError> {
-        let context = reader.context_to_read(&request.snapshot).await?;
+        let mut context = reader.context_to_read(&request.snapshot).await?;
+        if let Some(limit) = request.limits.download {
+            limit.apply(&mut context, reader.policy());
+        }
         for key in reader.known_damage(request.snapshot.repository) {
             context.damaged_objects.add_from_earlier_run(key);
         }

@@ -26,7 +26,7 @@ use tokio::sync::MappedMutexGuard;
 use super::{
     ListedSnapshot, SelectError, SelectedSnapshot, SelectionScope, SnapshotOverview, list, overview::overview, select,
 };
-use crate::{RestoreRequest, SnapshotReader, read::PreparedRestore};
+use crate::{DownloadLimit, RestoreRequest, SnapshotReader, read::PreparedRestore};
 
 /// The age at which a view is replaced. An older view still finds data that a prune has moved, but only after failed
 /// requests. A new view costs two calls to an orchestrator, and reloads index pages from the local cache.
@@ -73,6 +73,7 @@ struct CatalogState {
     group_of: BTreeMap<SnapshotId, usize>,
     /// The damage that replaced views found.
     damaged: BTreeMap<RepositoryId, BTreeSet<ObjectKey>>,
+    download_limit: Option<DownloadLimit>,
 }
 
 /// The snapshots that read alike.
@@ -198,6 +199,11 @@ impl SnapshotCatalog {
         }
     }
 
+    /// Limits the downloads of each view that is opened from now on.
+    pub fn limit_downloads(&self, limit: Option<DownloadLimit>) {
+        self.state().download_limit = limit;
+    }
+
     /// Finds the group of snapshots that read like this one, and opens a view for it unless it has a current one.
     async fn renew_view(&self, snapshot: &SnapshotRecord) -> Result<Arc<SnapshotView>, RepoError> {
         let mut reader = self.lock_reader().await?;
@@ -245,7 +251,11 @@ impl SnapshotCatalog {
         reader: &mut dyn SnapshotReader,
         snapshot: &SnapshotRecord,
     ) -> Result<ViewGroup, RepoError> {
-        let context = reader.context_to_read(snapshot).await?;
+        let mut context = reader.context_to_read(snapshot).await?;
+        let download_limit = self.state().download_limit;
+        if let Some(limit) = download_limit {
+            limit.apply(&mut context, reader.policy());
+        }
         let segments = reader.segments(snapshot).await?;
         let damaged = context.damaged_objects.clone();
         for key in reader.known_damage(snapshot.repository) {

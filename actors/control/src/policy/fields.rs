@@ -49,6 +49,7 @@ const ALIASES: &[(&str, &str)] = &[
     ("exclude_larger_than", "largest_file"),
     ("hook_timeout", "action_timeout"),
     ("late_after", "overdue"),
+    ("limit_download", "download_bandwidth"),
     ("limit_upload", "bandwidth"),
     ("max_file_size", "largest_file"),
     ("min_version", "least_version"),
@@ -99,6 +100,11 @@ impl PolicyField {
     /// Whether the field of this name is a list of gitignore patterns.
     pub fn has_patterns(name: &str) -> bool {
         ["exclude", "exclude_main_only", "always_read", "allow_inconsistent"].contains(&name)
+    }
+
+    /// Whether the field of this name is a list of rate limits.
+    pub(super) fn has_rates(name: &str) -> bool {
+        ["bandwidth", "download_bandwidth"].contains(&name)
     }
 
     /// Whether the field of this name is a list of keywords, which a command may separate with commas.
@@ -231,6 +237,8 @@ fields! {
     Job windows: Vec<TimeWindow> = list(TimeWindow::parse, []) from window;
     /// Upload limits in bytes per second, such as 10MB or mon..fri 08:00-18:00 1MB. The last match applies.
     Job bandwidth: Vec<BandwidthLimit> = list(BandwidthLimit::parse, []) from bandwidth;
+    /// Download limits for the agent's checks and ordered restores, written as in bandwidth.
+    Machine download_bandwidth: Vec<BandwidthLimit> = list(BandwidthLimit::parse, []) from bandwidth since "0.8.0";
     /// Scheduled runs on battery power: run, wait, or a charge such as 30% below which they wait.
     Job on_battery: BatteryThreshold = one(BatteryThreshold::parse, ["20%"]) from percent;
     /// Allows scheduled runs on networks that NetworkManager or Windows marks as metered.

@@ -263,7 +263,7 @@ impl ResolvedSettings {
             self.unapplied.push(unapplied(Some(fixed_by)));
         }
         // The last match wins in these lists, so fixed items go last to prevent overrides.
-        if name == "bandwidth" || PolicyField::has_patterns(name) {
+        if PolicyField::has_rates(name) || PolicyField::has_patterns(name) {
             items.sort_by_key(|item| item.fixed);
         }
 

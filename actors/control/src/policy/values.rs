@@ -14,7 +14,7 @@ use crate::{schedule::TimeWindow, units::stored};
 const BANDWIDTH_MIN: u64 = 100_000;
 const SPAN_MAX: Duration = Duration::from_secs(3660 * 86_400);
 
-/// An upload rate limit, optionally restricted to a time window.
+/// A rate limit, optionally restricted to a time window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BandwidthLimit {
     window: Option<TimeWindow>,
@@ -27,9 +27,14 @@ impl BandwidthLimit {
     pub fn parse(text: &str) -> Result<Self, String> {
         let (window, rate) = text.rsplit_once(' ').map_or((None, text), |(window, rate)| (Some(window), rate));
         match size_or_none(rate.strip_suffix("/s").unwrap_or(rate))? {
-            Some(..BANDWIDTH_MIN) => Err(format!("{rate} per second is too slow for a backup: the minimum is 100kB")),
+            Some(..BANDWIDTH_MIN) => Err(format!("{rate} per second is too slow: the minimum is 100kB")),
             rate => Ok(Self { window: window.map(TimeWindow::parse).transpose()?, rate }),
         }
+    }
+
+    /// Parses a rate without a window in any everyday spelling, such as `10Mbit`.
+    pub fn parse_rate(text: &str) -> Result<Self, String> {
+        Self::parse(&crate::units::size_text(crate::units::parse_rate(text)?))
     }
 
     /// The limit at a moment, in bytes per second. The last matching entry wins.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use actors_client::{ResourceLimits, SnapshotReader};
+use actors_client::SnapshotReader;
 use control::{
     damage::Rescue,
     snapshots::{SnapshotRef, partition_current},
@@ -12,6 +12,7 @@ use node_host::{human, text::safe_path};
 use node_session::{
     command,
     error::{CliError, CommandExit, ErrorCode},
+    options::download::DownloadArgs,
     reader::{ReadArgs, ReaderSession},
     render::run_result::{RunFailureJson, stopped_error},
     selection::no_match_error,
@@ -55,6 +56,8 @@ pub struct VerifyCommandArgs {
     /// Read only this fraction of the packs, chosen at random, such as `5%` or `1/20`.
     #[arg(long, value_name = "PART", value_parser = parse_fraction, requires = "read_data")]
     sample: Option<f64>,
+    #[command(flatten)]
+    download: DownloadArgs,
     #[command(flatten)]
     read: ReadArgs,
 }
@@ -169,7 +172,7 @@ async fn verify(
     let mut reader = session.catalog.lock_reader().await?;
     let clock = session.env().clock.clone();
     let started = clock.monotonic();
-    let mut findings = run_verification(&mut **reader, &snapshots, args.data_to_read(), clock.clone(), output).await?;
+    let mut findings = run_verification(&mut **reader, &snapshots, args, clock.clone(), output).await?;
 
     // A snapshot that is missing or cannot be opened matches no option, so it counts only in a check of all.
     let checks_all = args.snapshot.is_none() && session.catalog.filter().is_empty();
@@ -218,14 +221,15 @@ async fn select_snapshots(
 async fn run_verification(
     reader: &mut dyn SnapshotReader,
     snapshots: &[SnapshotRecord],
-    data: ReadData,
+    args: &VerifyCommandArgs,
     clock: Arc<dyn Clock>,
     output: CommandOutput,
 ) -> Result<VerifyReport, CliError> {
     let progress = Arc::new(RunProgress::default());
     let cancel = CancellationToken::new();
     let shown = ProgressLabel { verb: "verifying", transfer_verb: "fetched", bytes_total: None };
-    let verification = reader.verify(snapshots, data, ResourceLimits::default(), progress.clone(), cancel.clone());
+    let verification =
+        reader.verify(snapshots, args.data_to_read(), args.download.limits(), progress.clone(), cancel.clone());
     let done = run_cancellable(output, clock, shown, &progress, &cancel, Box::pin(verification)).await?;
     done.map_err(stopped_error("verification", "Nothing was changed. You can run it again at any time."))
 }

@@ -87,7 +87,7 @@ async fn restore(me: &Player<Script>, client: &mut Client, snapshot: &SnapshotRe
             path: None,
             target: PathBuf::from(TARGET),
             options: RestoreOptions { overwrite: OverwritePolicy::Always, ..RestoreOptions::default() },
-            limits: ResourceLimits { memory_bytes: 32 << 20, transfers: Some(4) },
+            limits: ResourceLimits { memory_bytes: 32 << 20, transfers: Some(4), download: None },
         };
         match client.restore(request, Arc::new(RunProgress::default()), CancellationToken::new()).await {
             Err(error) if error.may_retry() => me.pause().await,

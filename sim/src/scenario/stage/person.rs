@@ -146,7 +146,7 @@ pub async fn back_up_in_job<S>(
         host: "client".into(),
         description: String::new(),
         tags: Vec::new(),
-        limits: ResourceLimits { memory_bytes: 32 << 20, transfers: Some(4) },
+        limits: ResourceLimits { memory_bytes: 32 << 20, transfers: Some(4), download: None },
         retry_policy,
         overrides: Default::default(),
     };

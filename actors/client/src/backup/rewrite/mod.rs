@@ -27,9 +27,9 @@ use self::{
     planner::{ClientFacts, MANIFESTS_AT_ONCE, make_plan, read_manifests, unless_damaged},
     waits::RewriteWaits,
 };
-use super::{RETRY_DELAY, lock, throttle::PolicyThrottle};
+use super::{RETRY_DELAY, lock};
 use crate::{
-    Client, ClientConfiguration, ConfigurationNeed, RetryPolicy, SnapshotReader as _, state,
+    Client, ClientConfiguration, ConfigurationNeed, RetryPolicy, SnapshotReader as _, state, throttle::PolicyThrottle,
     ticketed_objects::UploadSettings,
 };
 

@@ -157,7 +157,9 @@ fn displaced_sources(setting: &Setting, previous: &Setting) -> Option<String> {
 fn pitfall(field: &str, text: &str) -> Option<&'static str> {
     let is_list = PolicyField::named(field).is_some_and(|field| field.is_list);
     match field {
-        "bandwidth" if ["Kb", "Mb", "Gb"].iter().any(|unit| text.trim_end_matches("/s").ends_with(unit)) => {
+        _ if PolicyField::has_rates(field)
+            && ["Kb", "Mb", "Gb"].iter().any(|unit| text.trim_end_matches("/s").ends_with(unit)) =>
+        {
             Some("this rate is read as bytes per second. For bits, write the unit as in 10Mbit.")
         }
         "schedule" | "verify" if text.split(';').any(has_times_after_day) => Some(
@@ -173,7 +175,7 @@ fn pitfall(field: &str, text: &str) -> Option<&'static str> {
         }
         // A path may contain a comma, and so may a list of days. The arm for lists must not warn of those.
         "sources" if !text.contains(",/") && !text.contains(", /") => None,
-        "bandwidth" | "windows" => None,
+        _ if PolicyField::has_rates(field) || field == "windows" => None,
         _ if is_list && text.contains(',') && !text.contains('{') => {
             Some("this is one item with a comma in it. To set several items, give each one separately.")
         }

@@ -27,6 +27,7 @@ fn everyday_spellings_are_signed_in_the_released_form() {
         ("bandwidth", "1 MiB", "1MiB"),
         ("bandwidth", "10 MB/s", "10MB"),
         ("bandwidth", "10Mbit", "1250kB"),
+        ("download_bandwidth", "Weekdays 8 am - 6 pm 10Mbit", "mon..fri 08:00-18:00 1250kB"),
         ("bandwidth", "Weekdays 8 am - 6 pm 0.5 MB/s", "mon..fri 08:00-18:00 500kB"),
         ("bandwidth", "Sat, Sun unlimited", "sat,sun none"),
         ("overdue", "1h30m", "90m"),
@@ -119,6 +120,7 @@ fn list_items_are_removed_in_any_spelling() {
 fn valid_values_that_are_probably_mistakes_get_a_warning() {
     for (change, words) in [
         ("bandwidth=10Mb/s", "bytes per second"),
+        ("download_bandwidth=10Mb/s", "bytes per second"),
         ("exclude=*.iso,*.tmp", "one item"),
         ("sources=/etc,/srv", "one item"),
         ("sources=/home/**/Documents", "one name only"),

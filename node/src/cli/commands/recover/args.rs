@@ -6,6 +6,7 @@ use node_session::{
     lookup::choose,
     options::{
         args::DataArgs,
+        download::DownloadArgs,
         paths,
         value_parsers::{address_or_url, job_name},
     },
@@ -98,6 +99,8 @@ pub struct RecoverArgs {
     /// user could have swapped them. Use it only if nobody else is working in DEST.
     #[arg(long)]
     pub(super) trust_directories: bool,
+    #[command(flatten)]
+    pub(super) download: DownloadArgs,
     /// DEST is the root directory of a Linux system that will boot: also put the client's keys into it.
     #[arg(long, requires = "overwrite")]
     pub(super) new_system: bool,
@@ -148,6 +151,7 @@ impl RecoverArgs {
             exclude: Vec::new(),
             numeric_owners: false,
             trust_directories: false,
+            download: DownloadArgs::default(),
             new_system: false,
             new_kit: false,
             owner: None,

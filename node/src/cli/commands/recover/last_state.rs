@@ -90,8 +90,16 @@ pub async fn restore(
     };
 
     let options = args.restore_options(target);
-    let mut files =
-        Box::pin(RecoveryRestore::prepare(env, client, &plan, &destination, options, (output, &reporter))).await?;
+    let mut files = Box::pin(RecoveryRestore::prepare(
+        env,
+        client,
+        &plan,
+        &destination,
+        options,
+        args.download.limits(),
+        (output, &reporter),
+    ))
+    .await?;
     if let RecoveryDestination::InPlace(_, placement) = &destination {
         placement.set_aside(&*env.files, output)?;
     }

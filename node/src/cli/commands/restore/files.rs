@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use actors_client::{ResourceLimits, RestoreRequest, SnapshotReader, SpaceCheck, snapshots::read_job_names};
+use actors_client::{RestoreRequest, SnapshotReader, SpaceCheck, snapshots::read_job_names};
 use control::snapshots::{Moment, SnapshotCaution, SnapshotRef, newest_of_other_series};
 use node_host::text::escape_controls;
 use node_session::{
@@ -73,7 +73,7 @@ pub(super) async fn restore(
         path,
         target: target.into(),
         options,
-        limits: ResourceLimits::default(),
+        limits: args.download.limits(),
     };
 
     let mut requests = resolved.state.split_request(request);

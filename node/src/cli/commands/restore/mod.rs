@@ -12,7 +12,7 @@ use node_host::{human, text::safe_path};
 use node_session::{
     command,
     error::{CliError, CommandExit},
-    options::{paths, patterns},
+    options::{download::DownloadArgs, paths, patterns},
     reader::{ReadArgs, ReaderSession},
     restore::{
         device::{self, DeviceRequest},
@@ -104,6 +104,8 @@ pub struct RestoreArgs {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
+    download: DownloadArgs,
+    #[command(flatten)]
     read: ReadArgs,
 }
 
@@ -158,6 +160,10 @@ pub async fn run(mut args: RestoreArgs, output: CommandOutput) -> Result<Command
     if args.delete && args.read.is_through_agent() {
         return Err(node_session::local::needs_keys_error());
     }
+    if args.download.limits().download.is_some() && args.read.is_through_agent() {
+        return Err(CliError::usage("--limit-download cannot limit the agent, which downloads your files for you")
+            .hint("Leave the option out, or ask an admin to run the restore."));
+    }
     // Without --yes, --delete only previews the restore and the deletions.
     args.dry_run |= args.delete && !args.yes;
     if args.delete && !args.dry_run {
@@ -167,6 +173,7 @@ pub async fn run(mut args: RestoreArgs, output: CommandOutput) -> Result<Command
     args.include = patterns::expand(&args.include, &[&target, &start])?;
     args.exclude = patterns::expand(&args.exclude, &[&target, &start])?;
     let mut session = args.read.open(output).await?;
+    session.catalog.limit_downloads(args.download.limits().download);
     session.cautions.next_step = NextStep::RepeatElsewhere;
     let done = match args.source.path.as_deref() {
         Some(image) if is_device => Box::pin(restore_device(&session, &args, image, &target, output)).await,

@@ -8,7 +8,7 @@ mod supersede;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use actors_client::{Client, RestoreRequest, SnapshotReader as _};
+use actors_client::{Client, ResourceLimits, RestoreRequest, SnapshotReader as _};
 use env::{Env, run_blocking};
 use node_host::{
     human,
@@ -62,6 +62,7 @@ pub struct RecoveryRestore<'a> {
     plan: &'a RecoveryPlan,
     destination: &'a RecoveryDestination,
     options: RestoreOptions,
+    limits: ResourceLimits,
     output: CommandOutput,
     reporter: &'a CautionReporter,
     /// The newest first, so that a directory on the way to several of them is created with the newest attributes.
@@ -86,6 +87,7 @@ impl<'a> RecoveryRestore<'a> {
         plan: &'a RecoveryPlan,
         destination: &'a RecoveryDestination,
         options: RestoreOptions,
+        limits: ResourceLimits,
         (output, reporter): (CommandOutput, &'a CautionReporter),
     ) -> Result<Self, CliError> {
         let mut files = Self {
@@ -94,6 +96,7 @@ impl<'a> RecoveryRestore<'a> {
             plan,
             destination,
             options,
+            limits,
             output,
             reporter,
             steps: Vec::new(),
@@ -153,7 +156,7 @@ impl<'a> RecoveryRestore<'a> {
     /// The request that restores a step's `paths`, or its whole region if there are none. `paths` are relative to the
     /// route's start, whereas `except` has absolute paths of the snapshot.
     fn request(&self, step: &RecoveryStep, paths: Vec<PathBuf>, except: &[PathBuf]) -> RestoreRequest {
-        step.request(self.destination, &self.options, paths, except)
+        RestoreRequest { limits: self.limits, ..step.request(self.destination, &self.options, paths, except) }
     }
 
     async fn refuse_collisions(&mut self) -> Result<(), CliError> {

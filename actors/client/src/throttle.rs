@@ -1,39 +1,52 @@
-//! Limits uploads to the rate that the policy allows at the current time of day.
+//! Limits transfers to the rate that the policy allows at the current time of day.
+
+use std::sync::Arc;
 
 use actors_net::{shared::SingleWriter, throttle::RatePacer};
 use control::{
     policy::{BandwidthLimit, Values},
     schedule,
 };
-use env::{Env, store::Throttle};
+use env::{Clock, Env, Host, store::Throttle};
 use jiff::tz::TimeZone;
 
-/// The limit of one backup. It can change while uploads are running.
+/// The limit of one run. It can change while transfers are running.
 pub struct PolicyThrottle {
-    env: Env,
+    clock: Arc<dyn Clock>,
+    host: Arc<dyn Host>,
     /// None if the policy sets no limit.
     limits: SingleWriter<Option<(TimeZone, Vec<BandwidthLimit>)>>,
     pacer: RatePacer,
 }
 
 impl PolicyThrottle {
+    /// The upload limit of this policy.
     pub fn new(env: &Env, values: &Values) -> Self {
-        let throttle = Self { env: env.clone(), limits: SingleWriter::new(None), pacer: RatePacer::default() };
+        let throttle = Self::unlimited(env.clock.clone(), env.host.clone());
         throttle.set_limits(values);
         throttle
     }
 
-    /// Replaces the limits with those of this policy.
+    pub fn unlimited(clock: Arc<dyn Clock>, host: Arc<dyn Host>) -> Self {
+        Self { clock, host, limits: SingleWriter::new(None), pacer: RatePacer::default() }
+    }
+
+    /// Replaces the limits with the upload limits of this policy.
     pub fn set_limits(&self, values: &Values) {
-        let zone = || values.time_zone.clone().unwrap_or_else(|| self.env.host.time_zone());
-        let current = (!values.bandwidth.is_empty()).then(|| (zone(), values.bandwidth.clone()));
+        self.set_rates(values.time_zone.clone(), values.bandwidth.clone());
+    }
+
+    /// Replaces the limits. Without a time zone, their windows are in that of the machine.
+    pub fn set_rates(&self, zone: Option<TimeZone>, rates: Vec<BandwidthLimit>) {
+        let current = (!rates.is_empty()).then(|| (zone.unwrap_or_else(|| self.host.time_zone()), rates));
         self.limits.write(|limits| *limits = current);
     }
 
-    fn current_rate(&self) -> Option<u64> {
+    /// The bytes per second that are allowed now, if there is a limit.
+    pub fn current_rate(&self) -> Option<u64> {
         let limits = self.limits.read();
         let (zone, bandwidth) = limits.as_ref()?;
-        BandwidthLimit::rate_at(bandwidth, schedule::local_time(zone, self.env.clock.now()))
+        BandwidthLimit::rate_at(bandwidth, schedule::local_time(zone, self.clock.now()))
     }
 }
 
@@ -41,15 +54,13 @@ impl PolicyThrottle {
 impl Throttle for PolicyThrottle {
     async fn admit(&self, bytes: usize) {
         if let Some(rate) = self.current_rate() {
-            self.pacer.admit(&*self.env.clock, bytes, rate).await;
+            self.pacer.admit(&*self.clock, bytes, rate).await;
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     #[tokio::test]
