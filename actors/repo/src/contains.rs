@@ -130,5 +130,5 @@ async fn path_behind_link(
 /// Whether the entry is a directory that was stored empty with an error, such as a disk that was not mounted.
 fn was_unreadable(manifest: &Manifest, entry: &EntryContent, path: &Path) -> bool {
     matches!(entry, EntryContent::Directory { content } if content.is_empty())
-        && manifest.problems.iter().any(|problem| Path::new(&problem.path) == path)
+        && manifest.problems.iter().any(|problem| Path::new(&problem.path) == path && !problem.is_about_attributes())
 }

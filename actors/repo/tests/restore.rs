@@ -769,13 +769,12 @@ async fn target_keeps_its_attributes_when_another_directory_is_restored_into_it(
         world.files.change(path, |metadata| metadata.uid = 0);
     }
     for (path, expected) in [("/srv", (0, 0o755)), ("/home/ada", hers), ("/new", hers), ("/mnt/home/ada", hers)] {
-        let is_another = u64::from(path == "/srv");
         if path != "/new" {
             world.files.write(format!("{path}/other"), "x");
             world.files.change(path, |metadata| (metadata.uid, metadata.mode) = (0, 0o755));
         }
         let outcome = world.restore_over(Some("/home/ada"), path, OverwritePolicy::IfChanged).await;
-        assert_eq!((outcome.problems.count, target(&world, path)), (is_another, expected), "{path}: {outcome:?}");
+        assert_eq!((outcome.problems.count, target(&world, path)), (0, expected), "{path}: {outcome:?}");
         assert_eq!(world.files.read(format!("{path}/f")), b"hers");
     }
     world.files.dir("/disk/lost+found");
@@ -845,7 +844,7 @@ async fn killed_restore_to_a_new_disk_resumes() {
         let outcome = world.restore_over(Some("/srv/www"), &target, OverwritePolicy::IfChanged).await;
         let mode = world.files.metadata(target.as_ref()).unwrap().mode;
         // If the first restore had not started on the target, nothing marks it as the snapshot's directory.
-        let expected = if ended || begun > 0 { (0, 0o2775) } else { (1, 0o755) };
+        let expected = if ended || begun > 0 { (0, 0o2775) } else { (0, 0o755) };
         assert_eq!((outcome.problems.count, mode), expected, "after {answered}: {outcome:?}");
         assert_eq!(world.files.xattrs(target.as_ref()).unwrap(), []);
     }

@@ -51,6 +51,14 @@ impl PathProblem {
     /// The reason of a torn file. Readers recognise it by its first words, which all releases have written.
     pub const TORN: &str = "it changed while it was being read; the backup contains the data as it was read";
 
+    /// The first words, in all releases, of the reason of an entry that was stored without all its extended attributes.
+    pub const LOST_XATTRS: &str = "its extended attributes were not backed up";
+
+    /// Whether the contents were stored, and only attributes are missing.
+    pub fn is_about_attributes(&self) -> bool {
+        self.reason.starts_with(Self::LOST_XATTRS)
+    }
+
     /// Whether the file was stored although it changed while it was read.
     pub fn is_torn(&self) -> bool {
         self.reason.starts_with("it changed while it was ")

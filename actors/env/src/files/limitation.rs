@@ -2,6 +2,8 @@
 
 use std::{fmt, io};
 
+use super::AttributeFailure;
+
 /// One thing that an entry has, and that it cannot have where it is restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Limitation {
@@ -32,12 +34,18 @@ pub enum Limitation {
     /// The holes of a sparse file.
     #[error("the file system does not keep holes")]
     Holes,
+    /// An attribute that could not be set for another reason.
+    #[error("{} could not be set: {}", .0.attribute.words(), .0)]
+    Failed(AttributeFailure),
 }
 
 impl Limitation {
     /// Whether it makes a restore incomplete. The loss of an ACL does, because it changes who has access.
     pub fn is_error(self) -> bool {
-        matches!(self, Self::Name | Self::Symlink | Self::SpecialFile | Self::AccessList)
+        match self {
+            Self::Failed(failure) => failure.is_error(),
+            other => matches!(other, Self::Name | Self::Symlink | Self::SpecialFile | Self::AccessList),
+        }
     }
 }
 
@@ -60,6 +68,13 @@ impl UnsupportedMetadata {
     /// The payload of an error, if it has this type.
     pub fn of(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
+    }
+
+    /// Adds a limitation, unless the call has met it already.
+    pub fn add(&mut self, limitation: Limitation) {
+        if !self.limitations.contains(&limitation) {
+            self.limitations.push(limitation);
+        }
     }
 
     /// Fails unless everything was stored.

@@ -6,6 +6,7 @@
 //! open parent, so no symbolic link is followed, even if entries are renamed concurrently.
 
 mod access;
+mod attribute_failure;
 mod limitation;
 mod names;
 
@@ -29,6 +30,7 @@ pub use protocol::{
 use self::access::grants_named_write;
 pub use self::{
     access::{access_list, is_access_list, named_acl_entries, narrow_groups},
+    attribute_failure::{AttributeFailure, AttributeKind, PartialXattrs},
     limitation::{Limitation, UnsupportedMetadata},
     names::{Name, Names},
 };
@@ -226,8 +228,13 @@ pub trait Handle: Any + Send + Sync {
     /// Returns the current metadata.
     fn metadata(&self) -> io::Result<Metadata>;
     /// Its extended attributes, sorted by name; none where the file system has none.
-    /// `FileTooLarge` if they are more than `limits::XATTRS_BYTES_MAX`.
+    /// `FileTooLarge` if they are more than `limits::XATTRS_BYTES_MAX`. An error may have [`PartialXattrs`].
     fn xattrs(&self) -> io::Result<Vec<Xattr>>;
+    /// As [`Self::xattrs`], but without an error for ordinary ones that this process may not read.
+    fn visible_xattrs(&self) -> io::Result<Vec<Xattr>> {
+        let (read, failure) = PartialXattrs::split(self.xattrs());
+        PartialXattrs::join(read, failure.filter(|failure| failure.is_error()))
+    }
     /// Sets its attributes. `InvalidInput` if it is of another kind than they are for. The error has an
     /// [`UnsupportedMetadata`] if everything was set that the entry can have.
     fn set_attributes(&self, attributes: &Attributes) -> io::Result<()>;

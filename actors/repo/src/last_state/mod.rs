@@ -305,7 +305,7 @@ fn is_same_job(one: &Snapshot, other: &Snapshot) -> bool {
 
 /// The problems that may have left something out of a snapshot.
 fn omitting_problems(snapshot: &Snapshot) -> impl Iterator<Item = &PathProblem> {
-    snapshot.manifest.problems.iter().filter(|problem| !problem.is_torn())
+    snapshot.manifest.problems.iter().filter(|problem| !problem.is_torn() && !problem.is_about_attributes())
 }
 
 /// Whether the manifests show that `older` has every gap of its successor in the series. That is the usual case, and

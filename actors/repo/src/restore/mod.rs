@@ -157,6 +157,8 @@ pub struct RestoreOptions {
     /// Whether all users may enter a target that root creates for a whole snapshot. This suits the replacement of the
     /// machine that was backed up. On another machine, the owners' ids may belong to other people.
     pub lets_all_enter_target: bool,
+    /// Whether the entries that the snapshot lacks will be deleted, for which the target must be the intended one.
+    pub is_followed_by_deletion: bool,
 }
 
 /// The source, target and settings of a restore.

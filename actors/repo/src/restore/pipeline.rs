@@ -152,7 +152,9 @@ fn estimated_memory(batch: &RestoreBatch) -> usize {
     let parts = batch.parts.iter().map(|planned| step_memory(&planned.destination.path, &planned.part.attributes));
     let steps = batch.follow_ups.iter().map(|step| match step {
         FollowUpStep::HardLink(destination, link) => step_memory(&destination.path, &link.attributes),
-        FollowUpStep::FinishDirectory(_, path, attributes) => step_memory(path, attributes),
+        FollowUpStep::FinishDirectory(_, path, attributes) => {
+            attributes.as_ref().map_or(0, |attributes| step_memory(path, attributes))
+        }
     });
     let pieces =
         batch.pieces().map(|file_piece| if let Piece::Bytes(inline) = &file_piece.piece { inline.0.len() } else { 0 });

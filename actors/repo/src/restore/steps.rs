@@ -73,8 +73,8 @@ pub struct PlannedPart {
 pub enum FollowUpStep {
     /// Create a hard link to an earlier entry.
     HardLink(EntryDestination, PlannedHardLink),
-    /// Set the attributes of a finished directory. The path is for error messages.
-    FinishDirectory(Arc<dyn Directory>, PathBuf, Attributes),
+    /// Set the attributes of a finished directory, unless it is to be left alone. The path is for error messages.
+    FinishDirectory(Arc<dyn Directory>, PathBuf, Option<Attributes>),
 }
 
 /// A piece with its offset in the file. It is never a `Piece::List`.

@@ -96,8 +96,9 @@ impl SwapRisk {
         must_stay: bool,
     ) -> io::Result<Option<KeptAttributes>> {
         let existing = directory.metadata()?;
-        let keep_current =
-            |problem| Ok(Some(KeptAttributes { attributes: read_attributes(directory, &existing, rights)?, problem }));
+        let keep_current = |problem| {
+            Ok(Some(KeptAttributes { attributes: read_attributes(directory, &existing, rights).ok(), problem }))
+        };
         // A user could rename another directory to this path, so that root opens it up or hands it over to them.
         let is_guarded = rights.is_root && !rights.trusts_directories && self != Self::Nobody;
         let owner = match wanted.owner {
@@ -109,8 +110,8 @@ impl SwapRisk {
         // Its owner could forge the marker, so it counts only on a directory of this process.
         let is_own_unfinished = super::has_unfinished_mode(&existing) && existing.uid == rights.own_ids.0;
         let is_swap_harmless = only_owner_can_swap
-            || has_wanted_access(directory, rights, &existing, wanted)?
-            || is_own_unfinished && has_unfinished_marker(directory, path)?;
+            || has_wanted_access(directory, rights, &existing, wanted)
+            || is_own_unfinished && has_unfinished_marker(directory, path);
         if is_swap_harmless {
             return if must_stay { keep_current(None) } else { Ok(None) };
         }
@@ -138,7 +139,7 @@ pub fn has_wanted_access(
     rights: &RestoreRights,
     existing: &Metadata,
     wanted: &Attributes,
-) -> io::Result<bool> {
+) -> bool {
     destination::has_attributes(directory, rights, &Metadata { mtime: wanted.mtime, ..existing.clone() }, wanted)
 }
 
@@ -167,7 +168,7 @@ pub fn restrict_until_finished(directory: &dyn Directory, rights: &RestoreRights
         return;
     }
     let Some((uid, gid)) = wanted.owner else { return };
-    if has_wanted_access(directory, rights, &existing, wanted).unwrap_or(false) {
+    if has_wanted_access(directory, rights, &existing, wanted) {
         return;
     }
 
@@ -191,8 +192,7 @@ pub fn keeps_attributes(
     (existing, wanted): (&Metadata, &Attributes),
     path: &Path,
 ) -> bool {
-    overwrite.keeps_entry(existing, wanted)
-        && !(rights.is_root && has_unfinished_marker(directory, path).unwrap_or(false))
+    overwrite.keeps_entry(existing, wanted) && !(rights.is_root && has_unfinished_marker(directory, path))
 }
 
 /// Warns if a directory that was private in the snapshot keeps permissions that let others in. Files often rely on their
@@ -211,7 +211,8 @@ pub fn warn_if_exposed(existing: &Metadata, wanted: &Attributes, path: &Path) {
 
 /// The attributes that a directory keeps instead of the snapshot's.
 pub struct KeptAttributes {
-    pub attributes: Attributes,
+    /// `None` if they cannot be read, and so must not be set again.
+    pub attributes: Option<Attributes>,
     /// The problem to report, if any.
     pub problem: Option<&'static str>,
 }
@@ -224,13 +225,11 @@ impl KeptAttributes {
         rights: &RestoreRights,
         existing: &Metadata,
         path: &Path,
-    ) -> io::Result<Option<Self>> {
-        if super::has_unfinished_mode(existing)
-            || rights.is_root && has_unfinished_marker(directory, path).unwrap_or(false)
-        {
-            return Ok(None);
+    ) -> Option<Self> {
+        if super::has_unfinished_mode(existing) || rights.is_root && has_unfinished_marker(directory, path) {
+            return None;
         }
-        Ok(Some(Self { attributes: read_attributes(directory, existing, rights)?, problem: None }))
+        Some(Self { attributes: read_attributes(directory, existing, rights).ok(), problem: None })
     }
 }
 
@@ -247,7 +246,7 @@ pub fn read_attributes(
         owner,
         group: None,
         mtime: existing.mtime,
-        xattrs: directory.xattrs()?,
+        xattrs: directory.visible_xattrs()?,
         flags: 0,
     })
 }
@@ -283,16 +282,12 @@ pub fn mark_unfinished(directory: &dyn Directory, path: &Path) {
 
 /// Whether the directory's mode or marker shows that a restore left it unfinished.
 pub fn is_left_unfinished(directory: &dyn Directory, existing: &Metadata, path: &Path) -> bool {
-    super::has_unfinished_mode(existing) || has_unfinished_marker(directory, path).unwrap_or(false)
+    super::has_unfinished_mode(existing) || has_unfinished_marker(directory, path)
 }
 
 /// Whether the directory has the `UNFINISHED_XATTR` marker for this path.
-fn has_unfinished_marker(directory: &dyn Directory, path: &Path) -> io::Result<bool> {
-    let expected_hash = path_hash(path);
-    Ok(directory
-        .xattrs()?
-        .iter()
-        .any(|xattr| xattr.name.0 == UNFINISHED_XATTR && xattr.value.0 == expected_hash.as_bytes()))
+fn has_unfinished_marker(directory: &dyn Directory, path: &Path) -> bool {
+    directory.visible_xattrs().is_ok_and(|xattrs| xattrs.contains(&unfinished_marker(path)))
 }
 
 /// A path, resolved as far as it exists.

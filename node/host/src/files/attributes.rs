@@ -7,7 +7,9 @@ use std::{
     os::fd::{AsRawFd as _, BorrowedFd, OwnedFd},
 };
 
-use ::env::files::{Attributes, Kind, Limitation, UnsupportedMetadata, Xattr, access_list};
+use ::env::files::{
+    AttributeKind, Attributes, Kind, Limitation, PartialXattrs, UnsupportedMetadata, Xattr, access_list,
+};
 use rustix::fs::{
     AtFlags, CWD, Gid, Mode, OFlags, Stat, Timestamps, Uid, XattrFlags, fgetxattr, flistxattr, fremovexattr, fsetxattr,
     getxattr, listxattr, removexattr, setxattr,
@@ -46,11 +48,12 @@ pub fn proc_path(fd: BorrowedFd<'_>) -> String {
 impl InodeFd<'_> {
     /// All extended attributes, by name.
     pub fn xattrs(&self) -> io::Result<Vec<Xattr>> {
-        xattrs::read(self)
+        let (read, failure) = xattrs::read(self);
+        PartialXattrs::join(read, failure)
     }
 
-    /// Applies restored attributes. If one fails, the others are still set. Attributes that the file system cannot
-    /// store are reported together as `UnsupportedMetadata`.
+    /// Applies restored attributes. If one fails, the others are still set. All that are lost are
+    /// reported together as `UnsupportedMetadata`.
     pub fn set_attributes(&self, wanted: &Attributes) -> io::Result<()> {
         let mut unsupported = UnsupportedMetadata::default();
 
@@ -71,24 +74,17 @@ impl InodeFd<'_> {
         let times = times_of(wanted, &before);
         let times_result = self.set_times(&times);
         let flags_result = if wanted.flags == 0 { Ok(()) } else { self.set_flags(wanted.flags) };
-        let xattrs_result = xattrs::write(self, wanted.kind, &for_actual_group.xattrs, &mut unsupported);
+        xattrs::write(self, wanted.kind, &for_actual_group.xattrs, &mut unsupported);
 
         // The mode follows the ACL, and agrees with it.
-        let acl_may_have_failed = xattrs_result.is_err() || unsupported.limitations.contains(&Limitation::AccessList);
-        let is_acl_missing = acl_may_have_failed && access_list(&self.xattrs().unwrap_or_default()).is_none();
+        let acl_may_have_failed = !unsupported.limitations.is_empty();
+        let is_acl_missing = acl_may_have_failed && access_list(&xattrs::read(self).0).is_none();
         let mut mode = if is_acl_missing { for_actual_group.mode_without_access_list() } else { for_actual_group.mode };
         if owner_result.is_err() || has_invalid_id {
             mode &= !SET_ID_BITS;
         }
         let has_mode = wanted.kind != Kind::Symlink;
         let mode_result = if has_mode { self.chmod(stat::mode_of(mode)) } else { Ok(()) };
-
-        // Errors are returned only now, so that one failure does not keep the other attributes from being set.
-        self.ignore_refusal(times_result)?;
-        self.ignore_refusal(owner_result)?;
-        self.ignore_refusal(mode_result)?;
-        flags_result?;
-        xattrs_result?;
 
         // Some file systems report success for a change that they ignore, so only the result counts.
         let mut after = stat::of(self.fd())?;
@@ -97,17 +93,20 @@ impl InodeFd<'_> {
             after = stat::of(self.fd())?;
         }
         if owner_result.is_err() {
-            unsupported.limitations.push(Limitation::Owner);
+            unsupported.add(self.explain(owner_result, AttributeKind::Owner, Limitation::Owner));
+        }
+        if let Err(error) = flags_result {
+            unsupported.add(Limitation::Failed(AttributeKind::Flags.failure(error)));
         }
         // The setuid, setgid and sticky bits are compared only if `chmod` was refused.
         let compared_bits = if mode_result.is_ok() { 0o777 } else { 0o7777 };
         if has_mode && after.mode & compared_bits != mode & compared_bits {
-            unsupported.limitations.push(Limitation::Mode);
+            unsupported.add(self.explain(mode_result, AttributeKind::Mode, Limitation::Mode));
         } else if *for_actual_group != *wanted {
-            unsupported.limitations.push(Limitation::GroupAccess);
+            unsupported.add(Limitation::GroupAccess);
         }
         if after.mtime.secs.abs_diff(wanted.mtime.secs) > TIME_STEP_SECS {
-            unsupported.limitations.push(Limitation::Time);
+            unsupported.add(self.explain(times_result, AttributeKind::Time, Limitation::Time));
         }
         if has_invalid_id {
             unsupported.attribute.get_or_insert_with(|| format!("the owner or group {NO_ID}"));
@@ -115,12 +114,13 @@ impl InodeFd<'_> {
         unsupported.into_result()
     }
 
-    /// Turns the error into a success if it means that the file system lacks the operation. That is a limitation of the
-    /// target, and no failure.
-    fn ignore_refusal(&self, result: rustix::io::Result<()>) -> rustix::io::Result<()> {
+    /// The cause of a lost attribute: the error of the call, or `lack` if the file system ignores or lacks that call.
+    fn explain(&self, result: rustix::io::Result<()>, attribute: AttributeKind, lack: Limitation) -> Limitation {
         match result {
-            Err(error) if limitations::is_unsupported(self.fd(), error) => Ok(()),
-            other => other,
+            Err(error) if !limitations::is_unsupported(self.fd(), error) => {
+                Limitation::Failed(attribute.failure(error))
+            }
+            _ => lack,
         }
     }
 

@@ -212,7 +212,7 @@ pub fn set_flags(fd: impl AsFd, mask: u32, wanted: u32) -> rustix::io::Result<()
     let Ok(current_flags) = rustix::fs::ioctl_getflags(&fd) else { return Ok(()) };
     let unmasked_flags = current_flags.bits() & !mask;
     match rustix::fs::ioctl_setflags(&fd, IFlags::from_bits_retain(unmasked_flags | wanted & mask)) {
-        Err(Errno::OPNOTSUPP | Errno::INVAL) => {}
+        Err(Errno::OPNOTSUPP | Errno::INVAL | Errno::NOTTY) => {}
         done => return done,
     }
     // The file system may support only some, so try each.

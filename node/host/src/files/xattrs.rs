@@ -1,10 +1,15 @@
 //! Extended attributes: POSIX ACLs and capabilities among them.
 //!
-//! Invariant: attributes that are unsupported or hidden from this process are read as absent, without an error.
+//! Invariant: a file system without attributes has none, which is no error. One that cannot be read or set costs no other.
 
-use std::{collections::BTreeMap, io};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
 
-use ::env::files::{Kind, Limitation, UnsupportedMetadata, Xattr, is_access_list, is_preserved_xattr};
+use ::env::files::{
+    AttributeFailure, AttributeKind, Kind, Limitation, UnsupportedMetadata, Xattr, is_access_list, is_preserved_xattr,
+};
 use protocol::{codec::blob::Blob, limits};
 use rustix::io::Errno;
 
@@ -17,50 +22,60 @@ use super::{
 const SMALL_BUFFER_BYTES: usize = 1 << 10;
 /// The longest list of names, and the longest value, that Linux hands out.
 const LARGE_BUFFER_BYTES: usize = 64 << 10;
+/// The ACLs, which are asked for by name if the attributes cannot be listed.
+const ACL_NAMES: &[u8] = b"system.posix_acl_access\0system.posix_acl_default";
 
-/// Reads all extended attributes, sorted by name. Fails if they exceed `XATTRS_BYTES_MAX`, because a file system may
-/// allow any amount.
-pub fn read(inode: &InodeFd<'_>) -> io::Result<Vec<Xattr>> {
-    let names = match with_growing_buffer(|buffer| inode.list_xattrs(buffer)) {
-        Err(Errno::NOTSUP | Errno::NOSYS) => return Ok(Vec::new()),
-        // macOS refuses the call for a type of file that has no attributes.
-        Err(Errno::PERM) if cfg!(target_os = "macos") => return Ok(Vec::new()),
-        // More names than fit into the longest list.
-        Err(Errno::TOOBIG | Errno::RANGE) => return Err(too_large_error()),
-        names => names?,
+/// Reads the extended attributes, sorted by name, and returns the gravest failure with them. It stays within
+/// `XATTRS_BYTES_MAX`, because a file system may allow any amount.
+pub fn read(inode: &InodeFd<'_>) -> (Vec<Xattr>, Option<AttributeFailure>) {
+    let mut failures = Vec::new();
+    let list = match with_growing_buffer(|buffer| inode.list_xattrs(buffer)) {
+        Ok(list) => list,
+        Err(error) if is_absent(error) || error == Errno::INVAL => Vec::new(),
+        Err(error) => {
+            // There may be more names than fit into the longest list.
+            let is_too_long = [Errno::TOOBIG, Errno::RANGE].contains(&error);
+            let error: io::Error = if is_too_long { io::ErrorKind::FileTooLarge.into() } else { error.into() };
+            failures.push(AttributeKind::Xattr.failure(error));
+            ACL_NAMES.to_vec()
+        }
     };
-    let mut xattrs: Vec<Xattr> = Vec::new();
+    // Some kernels list a label twice. In this order, labels and ACLs are the first to get the space.
+    let names: BTreeSet<&[u8]> = list.split(|byte| *byte == 0).collect();
+
+    let mut xattrs = Vec::new();
     let mut total_bytes = 0;
-    for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && !SKIPPED_XATTRS.contains(name)) {
+    for name in names.into_iter().filter(|name| !name.is_empty() && !SKIPPED_XATTRS.contains(name)) {
+        let stored_name = [XATTR_PREFIX, name].concat();
+        let attribute = AttributeKind::of_xattr(&stored_name);
         match with_growing_buffer(|buffer| inode.get_xattr(name, buffer)) {
-            // The attribute was removed after the listing, or is hidden from this process.
-            Err(NO_XATTR | Errno::NOTSUP | Errno::PERM | Errno::ACCESS) => {}
-            value => {
-                let xattr = Xattr { name: Blob([XATTR_PREFIX, name].concat()), value: Blob(value?) };
-                total_bytes += xattr.len();
-                if total_bytes > limits::XATTRS_BYTES_MAX {
-                    return Err(too_large_error());
+            // It may have been removed after the listing.
+            Err(error) if is_absent(error) => {}
+            Err(error) => failures.push(attribute.failure(error)),
+            Ok(value) => {
+                let xattr = Xattr { name: Blob(stored_name), value: Blob(value) };
+                if total_bytes + xattr.len() > limits::XATTRS_BYTES_MAX {
+                    failures.push(attribute.failure(io::ErrorKind::FileTooLarge));
+                    break;
                 }
+                total_bytes += xattr.len();
                 xattrs.push(xattr);
             }
         }
     }
-    xattrs.sort_unstable();
-    // Some kernels list a label twice.
-    xattrs.dedup_by(|a, b| a.name == b.name);
-    Ok(xattrs)
+    (xattrs, failures.into_iter().min_by_key(|failure| (!failure.is_error(), failure.attribute)))
+}
+
+/// Whether an error of a read means that there is nothing to read.
+fn is_absent(error: Errno) -> bool {
+    // macOS refuses the calls for a type of file that has no attributes, and for those that only the system may see.
+    let is_withheld = cfg!(target_os = "macos") && [Errno::PERM, Errno::ACCESS].contains(&error);
+    is_withheld || [NO_XATTR, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS].contains(&error)
 }
 
 /// The name that this system uses for a stored attribute.
 fn host_name(stored: &Blob) -> rustix::io::Result<&[u8]> {
     stored.0.strip_prefix(XATTR_PREFIX).filter(|name| !SKIPPED_XATTRS.contains(name)).ok_or(Errno::NOTSUP)
-}
-
-fn too_large_error() -> io::Error {
-    io::Error::new(
-        io::ErrorKind::FileTooLarge,
-        format!("the extended attributes exceed {} bytes", limits::XATTRS_BYTES_MAX),
-    )
 }
 
 fn with_growing_buffer(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usize>) -> rustix::io::Result<Vec<u8>> {
@@ -75,20 +90,16 @@ fn with_growing_buffer(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usi
     Ok(large)
 }
 
-/// Replaces a file's attributes. Tries all of them and returns the first failure. The caller must set the mode
+/// Replaces a file's attributes, and records in `unsupported` those that it cannot. The caller must set the mode
 /// afterwards, because this may add the owner's write permission.
-///
-/// An attribute that can never be stored there is no failure. It is recorded in `unsupported`.
-pub fn write(
-    inode: &InodeFd<'_>,
-    kind: Kind,
-    wanted: &[Xattr],
-    unsupported: &mut UnsupportedMetadata,
-) -> io::Result<()> {
-    let current = read(inode)?;
+pub fn write(inode: &InodeFd<'_>, kind: Kind, wanted: &[Xattr], unsupported: &mut UnsupportedMetadata) {
+    let (current, read_failure) = read(inode);
+    // The file may have inherited an ACL, which then stays.
+    if let Some(failure) = read_failure.filter(|failure| failure.attribute == AttributeKind::AccessControl) {
+        unsupported.add(Limitation::Failed(failure));
+    }
     let mut current: BTreeMap<Blob, Blob> = current.into_iter().map(|xattr| (xattr.name, xattr.value)).collect();
-    let mut first_failure = None;
-    let mut is_acl_unsupported = false;
+    let failed = |name: &Blob, error: Errno| Limitation::Failed(AttributeKind::of_xattr(&name.0).failure(error));
     for xattr @ Xattr { name, value } in wanted {
         if current.remove(name).is_some_and(|current_value| current_value == *value) {
             continue;
@@ -97,9 +108,9 @@ pub fn write(
             if is_unsupported(kind, xattr, error) {
                 unsupported.attribute.get_or_insert_with(|| format!("the extended attribute {name:?}"));
             } else if is_access_list(xattr) && [Errno::NOTSUP, Errno::NOSYS].contains(&error) {
-                is_acl_unsupported = true;
+                unsupported.add(Limitation::AccessList);
             } else {
-                first_failure.get_or_insert_with(|| set_error(name, error));
+                unsupported.add(failed(name, error));
             }
         }
     }
@@ -107,15 +118,9 @@ pub fn write(
         match with_write_permission(inode, || inode.remove_xattr(host_name(&name)?)) {
             // A label that the system itself keeps is not for us to take away.
             Ok(()) | Err(NO_XATTR | Errno::NOTSUP | Errno::PERM | Errno::ACCESS) => {}
-            Err(error) => {
-                first_failure.get_or_insert_with(|| set_error(&name, error));
-            }
+            Err(error) => unsupported.add(failed(&name, error)),
         }
     }
-    if is_acl_unsupported {
-        unsupported.limitations.push(Limitation::AccessList);
-    }
-    first_failure.map_or(Ok(()), Err)
 }
 
 /// Whether an error means that neither privileges nor free space would let this kind of file have the attribute.
@@ -136,9 +141,4 @@ fn with_write_permission(inode: &InodeFd<'_>, change: impl Fn() -> rustix::io::R
         Err(Errno::ACCESS) if inode.allow_owner_write().is_ok() => change(),
         done => done,
     }
-}
-
-fn set_error(name: &Blob, error: Errno) -> io::Error {
-    let cause = io::Error::from(error);
-    io::Error::new(cause.kind(), format!("its extended attribute {name:?} cannot be set: {cause}"))
 }

@@ -6,8 +6,8 @@
 use std::{fs::File, io};
 
 use ::env::files::{
-    Attributes, FileTime, Handle, Kind, Metadata, Name, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE, WINDOWS_FLAGS,
-    Xattr,
+    AttributeKind, Attributes, FileTime, Handle, Kind, Metadata, Name, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE,
+    WINDOWS_FLAGS, Xattr,
 };
 use node_sys::windows::{
     file::{self, FILE_WRITE_ATTRIBUTES, Mode, READ_CONTROL},
@@ -124,7 +124,9 @@ impl Handle for HostHandle {
     }
 
     fn set_attributes(&self, wanted: &Attributes) -> io::Result<()> {
-        set_attributes(&file::reopen(&self.file, FILE_WRITE_ATTRIBUTES)?, wanted)
+        let file =
+            file::reopen(&self.file, FILE_WRITE_ATTRIBUTES).map_err(|error| AttributeKind::Time.failure(error))?;
+        set_attributes(&file, wanted)
     }
 }
 
@@ -143,6 +145,7 @@ pub fn set_attributes(file: &File, wanted: &Attributes) -> io::Result<()> {
     let changes_flags =
         (basic.attributes ^ flags) & WINDOWS_FLAGS != 0 && (wanted.kind == Kind::File || wanted.flags != 0);
     file::set_basic(file, (is_marked && is_finished).then_some(written), Some(written), changes_flags.then_some(flags))
+        .map_err(|error| AttributeKind::Time.failure(error).into())
 }
 
 pub fn kind(basic: &Basic) -> Kind {

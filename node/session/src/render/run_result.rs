@@ -72,14 +72,25 @@ pub fn report_file_errors(problems: &FileProblems, what: &str, output: CommandOu
     if problems.count == 0 {
         return CommandExit::Success;
     }
-    output.note(&format!("\n{} {what}:", human::counted(problems.count, "file")));
-    for problem in problems.listed.iter().take(PROBLEMS_PRINTED_MAX) {
-        output.note_verbatim(&escape_controls(&format!("  {}: {}", safe_path(&problem.path), problem.reason)));
+    let print = |heading: &str, listed: &[&PathProblem]| {
+        output.note(&format!("\n{heading}:"));
+        for problem in listed.iter().take(PROBLEMS_PRINTED_MAX) {
+            output.note_verbatim(&escape_controls(&format!("  {}: {}", safe_path(&problem.path), problem.reason)));
+        }
+    };
+    let (attributes, files): (Vec<&PathProblem>, Vec<&PathProblem>) =
+        problems.listed.iter().partition(|problem| problem.is_about_attributes());
+    if !attributes.is_empty() {
+        print("Some files are stored without all their attributes", &attributes);
     }
-    if problems.count > PROBLEMS_PRINTED_MAX as u64 {
+    let file_count = problems.count.saturating_sub(attributes.len() as u64);
+    if file_count > 0 {
+        print(&format!("{} {what}", human::counted(file_count, "file")), &files);
+    }
+    if file_count > PROBLEMS_PRINTED_MAX as u64 {
         output.note(&format!(
             "  and {} more; --json lists up to {}",
-            human::count(problems.count - PROBLEMS_PRINTED_MAX as u64),
+            human::count(file_count - PROBLEMS_PRINTED_MAX as u64),
             human::count(PROBLEMS_NAMED_MAX as u64)
         ));
     }

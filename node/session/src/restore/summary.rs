@@ -138,6 +138,9 @@ fn limitation_note(limitation: Limitation, affected: &AffectedEntries) -> String
         Limitation::Mode => "Restored without the original permissions, which the destination does not keep",
         Limitation::Time => "Restored without the original modification times, which the destination does not keep",
         Limitation::Holes => "Restored at full size, because the destination does not keep the holes of sparse files",
+        Limitation::Failed(failure) => {
+            &format!("Restored without {}, because of the error \"{failure}\"", failure.attribute.words())
+        }
     };
     let examples: Vec<_> = affected.examples.iter().map(safe_path).collect();
     let rest = affected.count.saturating_sub(examples.len() as u64);

@@ -17,7 +17,7 @@ const MIB: usize = 1 << 20;
 /// A modification time that FAT can store.
 const OLD_SECS: i64 = 1_500_000_000;
 
-fn tool(program: &str, args: &[&str]) -> String {
+pub(super) fn tool(program: &str, args: &[&str]) -> String {
     let done = run(Command::new(program).args(args));
     assert_eq!(done.code, 0, "{program}: {done:?}");
     done.stdout.trim().to_owned()
@@ -27,7 +27,7 @@ fn chmod(path: &Path, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-fn enrolled() -> Fleet {
+pub(super) fn enrolled() -> Fleet {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();
     fleet
@@ -61,10 +61,10 @@ impl Drop for Device {
 }
 
 /// A file system that is unmounted when this is dropped.
-struct Mount(PathBuf);
+pub(super) struct Mount(PathBuf);
 
 impl Mount {
-    fn new(program: &str, args: &[&str], point: PathBuf) -> Self {
+    pub(super) fn new(program: &str, args: &[&str], point: PathBuf) -> Self {
         fs::create_dir(&point).unwrap();
         tool(program, &[args, &[point.to_str().unwrap()]].concat());
         Self(point)

@@ -16,5 +16,6 @@ pub mod new_system;
 pub mod other_machines;
 mod overlapping_jobs;
 pub mod own_files;
+mod refusals;
 pub mod targets;
 pub mod warnings;

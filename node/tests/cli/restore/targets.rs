@@ -289,6 +289,26 @@ fn a_user_restores_into_a_read_only_directory_and_through_an_own_link() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn a_user_restores_into_a_directory_of_another_user() {
+    let user = User::new();
+    put(&user.0.path("user/source/file"), "content\n");
+    chmod(&user.0.path("user/source"), 0o700);
+    user.run(&["snapshot", "create", "source"]).well();
+    let shared = user.0.path("shared");
+    fs::create_dir(&shared).unwrap();
+    chmod(&shared, 0o777);
+    // It is empty only the first time.
+    for _ in 0..2 {
+        let done = user.run(&["restore", "latest:source", &user.0.file("shared"), "--overwrite", "always"]);
+        assert!(done.stderr.contains("other users may be able to read"), "{done:?}");
+        let notes = done.well()["notes"].to_string();
+        assert_eq!(notes.matches("destination directory's own").count(), 1, "{notes}");
+        assert_eq!((read(&shared.join("file")), mode(&shared)), ("content\n".into(), 0o777));
+    }
+}
+
+#[test]
 #[ignore = "needs extended attributes and ACLs"]
 fn a_user_restores_a_read_only_file_with_an_acl_and_extended_attributes() {
     const ACL: &str = "system.posix_acl_access";

@@ -71,7 +71,7 @@ pub async fn restore_created_parents(
 
 /// Lets the owners of the restored files pass through a directory. Some file systems have no modes.
 fn make_traversable(directory: &dyn Directory) {
-    if let (Ok(metadata), Ok(xattrs)) = (directory.metadata(), directory.xattrs()) {
+    if let (Ok(metadata), Ok(xattrs)) = (directory.metadata(), directory.visible_xattrs()) {
         let kind = metadata.kind;
         let mode = 0o755 | metadata.mode & SETGID;
         let mtime = metadata.mtime;

@@ -31,13 +31,17 @@ pub struct AffectedEntries {
 impl TargetLimitations {
     /// Counts an entry. `reason` is its message in the list of problems, if the limitation is an error.
     pub(in crate::restore) fn add(&mut self, limitation: Limitation, path: &Path, reason: &str) {
+        self.count(limitation, path);
+        if limitation.is_error() {
+            self.problems.add(path, reason);
+        }
+    }
+
+    pub(super) fn count(&mut self, limitation: Limitation, path: &Path) {
         let affected = self.affected.entry(limitation).or_default();
         affected.count += 1;
         if affected.examples.len() < EXAMPLES_MAX {
             affected.examples.push(path.into());
-        }
-        if limitation.is_error() {
-            self.problems.add(path, reason);
         }
     }
 

@@ -7,7 +7,7 @@ pub(super) mod torn_files;
 
 use std::io;
 
-use env::files::UnsupportedMetadata;
+use env::files::{AttributeKind, Limitation, UnsupportedMetadata};
 use protocol::path::{Path, PathBuf};
 
 use self::{cloud_only::CloudOnlyItems, limitations::TargetLimitations, older::OlderEntries};
@@ -110,14 +110,21 @@ impl RestoreOutcome {
         self.problems.add(path, message);
     }
 
-    /// Records a failure other than one to write file content. Metadata that the target can never store counts as a
+    /// Records a failure other than one to write file content. Metadata that the target does not take counts as a
     /// limitation, so that each kind is reported once and not for every file.
     pub(super) fn record_failure(&mut self, path: &Path, error: &io::Error, message_prefix: &str) {
         let Some(unsupported) = UnsupportedMetadata::of(error) else {
             return self.record_refusal(path, format!("{message_prefix}{error}"), error.kind());
         };
+        let mut errors = Vec::new();
         for limitation in &unsupported.limitations {
-            self.limitations.add(*limitation, path, &format!("{message_prefix}{limitation}"));
+            self.limitations.count(*limitation, path);
+            if limitation.is_error() {
+                errors.push(limitation.to_string());
+            }
+        }
+        if !errors.is_empty() {
+            self.limitations.problems.add(path, format!("{message_prefix}{}", errors.join(", and ")));
         }
         if let Some(attribute) = &unsupported.attribute {
             self.note_unsupported(path, attribute);
@@ -134,6 +141,23 @@ impl RestoreOutcome {
         if let Err(error) = result {
             self.record_failure(path, &error, "its content was restored, but not all of its attributes: ");
         }
+    }
+
+    /// Records a failure to set the attributes of the target itself, whose owner, mode and time are no restored file.
+    pub(super) fn record_target_failure(&mut self, path: &Path, error: io::Error) {
+        let mut lost = match error.downcast::<UnsupportedMetadata>() {
+            Ok(lost) => lost,
+            Err(error) => return self.record_failure(path, &error, ""),
+        };
+        for mut limitation in std::mem::take(&mut lost.limitations) {
+            if let Limitation::Failed(failure) = &mut limitation
+                && matches!(failure.attribute, AttributeKind::Owner | AttributeKind::Mode | AttributeKind::Time)
+            {
+                failure.attribute = AttributeKind::Destination;
+            }
+            lost.add(limitation);
+        }
+        self.record_attributes_result(path, lost.into_result());
     }
 
     /// Adds the totals of another part of the same restore.

@@ -285,9 +285,11 @@ impl BatchPlanner {
                     kept_attributes =
                         prepared.decide_kept_attributes(&wanted, run.path.as_deref(), is_selected, options, target)?;
                     is_given_away = kept_attributes.is_none() && rights.transfers_ownership(&wanted);
-                    let keeps_own_attributes =
-                        kept_attributes.as_ref().is_some_and(|kept_attributes| kept_attributes.problem.is_none());
-                    WalkStart::Directory(walk, (!keeps_own_attributes).then_some(wanted))
+                    // The target is no restored file, so this is no error.
+                    if let Some(reason) = kept_attributes.as_ref().and_then(|kept| kept.problem) {
+                        progress.warn(format!("{}: {reason}.", target.display()));
+                    }
+                    WalkStart::Directory(walk, kept_attributes.is_none().then_some(wanted))
                 }
                 _ => WalkStart::Single(Some(Box::new((paths::join(target, &entry.name), entry)))),
             },

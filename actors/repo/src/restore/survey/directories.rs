@@ -133,7 +133,7 @@ impl TargetSurvey {
             toctou_guard::keeps_attributes(self.overwrite, &*directory, &self.rights, (&existing, wanted), path);
         let kept_by_guard = swap_risk.decide_kept_attributes(&*directory, &self.rights, wanted, path, policy_keeps)?;
         let kept_as_ancestor = match verdict {
-            SelectionVerdict::AncestorOnly => KeptAttributes::for_ancestor(&*directory, &self.rights, &existing, path)?,
+            SelectionVerdict::AncestorOnly => KeptAttributes::for_ancestor(&*directory, &self.rights, &existing, path),
             SelectionVerdict::Selected | SelectionVerdict::Excluded => None,
         };
         let is_meant_to_stay = policy_keeps || kept_as_ancestor.is_some();
@@ -142,7 +142,7 @@ impl TargetSurvey {
         match (&kept, &self.dry_run) {
             (None, None) => toctou_guard::restrict_until_finished(&*directory, &self.rights, wanted, path),
             (None, Some(listener)) => {
-                if !toctou_guard::has_wanted_access(&*directory, &self.rights, &existing, wanted).unwrap_or(false) {
+                if !toctou_guard::has_wanted_access(&*directory, &self.rights, &existing, wanted) {
                     listener.report(RestoreAction::Adjusted, path);
                 }
             }
@@ -174,6 +174,6 @@ impl TargetSurvey {
         }
         self.dry_run
             .is_none()
-            .then(|| FollowUpStep::FinishDirectory(directory, path, kept.map_or(wanted, |kept| kept.attributes)))
+            .then(|| FollowUpStep::FinishDirectory(directory, path, kept.map_or(Some(wanted), |kept| kept.attributes)))
     }
 }

@@ -338,7 +338,7 @@ impl TargetSurvey {
         link_source: Option<&LinkSource>,
     ) -> io::Result<()> {
         let handle = destination.open_unchanged(existing)?;
-        let has_attributes = destination::has_attributes(&*handle, &self.rights, existing, wanted)?;
+        let has_attributes = destination::has_attributes(&*handle, &self.rights, existing, wanted);
         let result = if has_attributes || self.report_if_dry_run(RestoreAction::Adjusted, &destination.path) {
             Ok(())
         } else {

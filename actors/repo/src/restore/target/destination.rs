@@ -78,7 +78,7 @@ impl EntryDestination {
 
     /// Whether the existing entry has the `wanted` attributes.
     pub fn has_attributes(&self, rights: &RestoreRights, existing: &Metadata, wanted: &Attributes) -> io::Result<bool> {
-        has_attributes(&*self.open_unchanged(existing)?, rights, existing, wanted)
+        Ok(has_attributes(&*self.open_unchanged(existing)?, rights, existing, wanted))
     }
 
     pub fn is_empty_directory(&self) -> io::Result<bool> {
@@ -232,17 +232,12 @@ pub fn open_parent_below(
     Ok((directory, Name::last_of(below)?))
 }
 
-/// Whether `handle`, whose metadata is `existing`, has the `wanted` attributes.
-pub fn has_attributes(
-    handle: &dyn Handle,
-    rights: &RestoreRights,
-    existing: &Metadata,
-    wanted: &Attributes,
-) -> io::Result<bool> {
+/// Whether `handle`, whose metadata is `existing`, is known to have the `wanted` attributes.
+pub fn has_attributes(handle: &dyn Handle, rights: &RestoreRights, existing: &Metadata, wanted: &Attributes) -> bool {
     let lacks_group = wanted.group.is_some_and(|gid| gid != existing.gid && rights.is_in_group(gid));
     // The restoring user owns the entry and is in the wanted group, so the group can still be corrected.
     if lacks_group && existing.uid == rights.own_ids.0 {
-        return Ok(false);
+        return false;
     }
 
     // An entry that stays in another group is meant to have narrower group permissions.
@@ -250,14 +245,14 @@ pub fn has_attributes(
     let has_mode = wanted.kind == Kind::Symlink || existing.mode == wanted.mode;
     let has_owner = wanted.owner.is_none_or(|owner| owner == (existing.uid, existing.gid));
     if !has_mode || !has_owner || existing.mtime != wanted.mtime {
-        return Ok(false);
+        return false;
     }
     let is_wanted = |name: &Blob| wanted.xattrs.iter().any(|xattr| xattr.name == *name);
     // Attributes that this process cannot set, or that a restore leaves in place, are no difference.
     let is_compared = |xattr: &&Xattr| {
         rights.may_set_xattr(&xattr.name) && (!is_preserved_xattr(&xattr.name) || is_wanted(&xattr.name))
     };
-    Ok(handle.xattrs()?.iter().filter(is_compared).eq(&wanted.xattrs))
+    handle.visible_xattrs().is_ok_and(|xattrs| xattrs.iter().filter(is_compared).eq(&wanted.xattrs))
 }
 
 /// Whether a file has unexpected hard links or is foreign, and so must not be changed in place. A user who can rename
@@ -288,7 +283,7 @@ pub fn set_attributes_if_different(
     existing: &Metadata,
     wanted: &Attributes,
 ) -> io::Result<()> {
-    if has_attributes(handle, rights, existing, wanted)? { Ok(()) } else { handle.set_attributes(wanted) }
+    if has_attributes(handle, rights, existing, wanted) { Ok(()) } else { handle.set_attributes(wanted) }
 }
 
 #[cfg(test)]

@@ -118,22 +118,24 @@ impl PreparedTarget {
         if let Some(existing) = existing
             && !is_selected
             && let Some(current) = KeptAttributes::for_ancestor(directory, &self.rights, existing, target)
-                .map_err(|error| target_error(target, error))?
         {
             kept = Some(current);
         }
 
+        // A target that may be the wrong directory does not stop the restore, but nothing in it may be deleted.
+        if options.is_followed_by_deletion && kept.as_ref().is_some_and(|kept| kept.problem.is_some()) {
+            return Err(deletion_refusal(target, wanted, is_unrelated));
+        }
+
         match (&kept, &options.dry_run) {
-            (Some(_), None) if policy_keeps || !is_selected => {
+            (Some(_), None) => {
                 if let Some(existing) = existing {
                     toctou_guard::warn_if_exposed(existing, wanted, target);
                 }
             }
             (Some(_), _) => {}
             (None, Some(listener)) => {
-                let differs = |existing| {
-                    !toctou_guard::has_wanted_access(directory, &self.rights, existing, wanted).unwrap_or(false)
-                };
+                let differs = |existing| !toctou_guard::has_wanted_access(directory, &self.rights, existing, wanted);
                 if existing.is_some_and(differs) {
                     listener.report(RestoreAction::Adjusted, target);
                 }
@@ -196,6 +198,20 @@ impl PreparedTarget {
 
 fn has_same_owner_and_mode(existing: &Metadata, wanted: &Attributes) -> bool {
     existing.mode == wanted.mode && wanted.owner.is_none_or(|owner| owner == (existing.uid, existing.gid))
+}
+
+fn deletion_refusal(target: &Path, wanted: &Attributes, is_unrelated: bool) -> RepoError {
+    let (cause, step) = match wanted.owner {
+        Some((uid, gid)) if is_unrelated => (
+            "neither its path nor its owner and permissions are those of the restored directory",
+            format!("If it is the right directory, give it the owner {uid}:{gid} and the mode {:o}", wanted.mode),
+        ),
+        _ => (
+            "another user could have swapped it for a different directory",
+            "If nobody else is working there, add --trust-directories".to_owned(),
+        ),
+    };
+    RepoError::invalid(format!("--delete cannot be used in {}: {cause}. Nothing was changed. {step}", target.display()))
 }
 
 fn target_error(target: &Path, error: io::Error) -> RepoError {

@@ -38,7 +38,7 @@ impl Drop for TemporarilyWritable {
 
 fn set_mode(directory: &dyn Directory, mode: u32) -> io::Result<()> {
     let metadata = directory.metadata()?;
-    let xattrs = directory.xattrs()?;
+    let xattrs = directory.visible_xattrs()?;
     directory.set_attributes(&Attributes {
         kind: metadata.kind,
         mode,

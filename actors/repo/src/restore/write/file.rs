@@ -350,7 +350,7 @@ impl PartWriter {
         }
         let handle = planned.destination.open_unchanged(existing)?;
         let wanted = &planned.part.attributes;
-        let attributes_result = if destination::has_attributes(&*handle, &self.rights, existing, wanted)? {
+        let attributes_result = if destination::has_attributes(&*handle, &self.rights, existing, wanted) {
             Ok(())
         } else if destination::is_writable_by_outsiders(existing, wanted) {
             // A foreign file is replaced rather than modified.

@@ -1,8 +1,8 @@
 //! The immutable and append-only flags, which are set last because they forbid every later change.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
-use env::files::Directory;
+use env::files::{AttributeKind, Directory, Handle};
 use protocol::path::PathBuf;
 
 use crate::restore::{
@@ -21,10 +21,13 @@ pub struct InodeLock {
 
 impl InodeLock {
     pub fn apply(self, outcome: &mut RestoreOutcome) {
+        let lock = |handle: &dyn Handle| -> io::Result<()> {
+            handle.lock(self.flags).map_err(|error| AttributeKind::Flags.failure(error).into())
+        };
         let locked = match self.entry {
-            LockedEntry::Directory(directory) => directory.lock(self.flags),
+            LockedEntry::Directory(directory) => lock(&*directory),
             LockedEntry::File(destination, identity) => {
-                destination.open_verified(identity).and_then(|handle| handle.lock(self.flags))
+                destination.open_verified(identity).and_then(|handle| lock(&*handle))
             }
         };
         if let Err(error) = locked {

@@ -13,7 +13,7 @@ pub(super) mod write_failures;
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use env::files::{IMMUTABLE_FLAGS, Kind, UnsupportedMetadata};
+use env::files::{Directory, IMMUTABLE_FLAGS, Kind, UnsupportedMetadata};
 use protocol::path::{Path, PathBuf};
 
 use self::{
@@ -33,6 +33,7 @@ use super::{
         destination::{self, EntryDestination, InodeIdentity},
         prepare::PreparedTarget,
     },
+    toctou_guard,
 };
 use crate::{context::RepoContext, error::RepoError, progress::RunProgress};
 
@@ -40,6 +41,7 @@ use crate::{context::RepoContext, error::RepoError, progress::RunProgress};
 pub struct TargetWriter {
     rights: RestoreRights,
     overwrite: OverwritePolicy,
+    target: Option<Arc<dyn Directory>>,
     /// The file that the last batch did not finish.
     unfinished_file: Option<FileInProgress>,
     write_failures: Arc<WriteFailures>,
@@ -63,6 +65,7 @@ impl TargetWriter {
         Self {
             rights: prepared.rights,
             overwrite,
+            target: prepared.directory.clone(),
             unfinished_file: None,
             write_failures,
             disks,
@@ -150,9 +153,22 @@ impl TargetWriter {
                     // Each file system that was written to is flushed at the end.
                     self.disks.entry(metadata.device).or_insert_with(|| directory.clone());
                 }
+                let Some(attributes) = attributes else { return };
                 let result = metadata.and_then(|metadata| {
                     destination::set_attributes_if_different(&*directory, &self.rights, &metadata, &attributes)
                 });
+                let result = match result {
+                    Err(error) if self.target.as_ref().is_some_and(|target| Arc::ptr_eq(target, &directory)) => {
+                        if let Ok(kept) = directory.metadata()
+                            && self.rights.target_stores_modes
+                        {
+                            toctou_guard::warn_if_exposed(&kept, &attributes, &path);
+                        }
+                        self.outcome.record_target_failure(&path, error);
+                        Ok(())
+                    }
+                    other => other,
+                };
                 let flags = attributes.flags & IMMUTABLE_FLAGS;
                 if flags != 0 {
                     self.deferred_locks.push(InodeLock {

@@ -240,6 +240,7 @@ fn restore_options(args: &RestoreArgs, output: CommandOutput) -> RestoreOptions 
         data_dirs: target::data_dirs(&args.read.data),
         trust_directories: args.trust_directories,
         lets_all_enter_target: false,
+        is_followed_by_deletion: args.delete,
         dry_run: args.dry_run.then(|| RestoreListener::new(move |action, path| print_planned(action, path, output))),
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{io, ops::Range};
 
-use env::files::{Metadata, SourceFile, Xattr};
+use env::files::{AttributeFailure, Metadata, PartialXattrs, SourceFile, Xattr};
 
 use crate::backup::scan::xattrs_memory_bytes;
 
@@ -17,7 +17,8 @@ pub struct FileCopy {
     bytes: Vec<u8>,
     position: usize,
     metadata: Metadata,
-    xattrs: io::Result<Vec<Xattr>>,
+    xattrs: Vec<Xattr>,
+    xattrs_failure: Option<AttributeFailure>,
     flags: u32,
     has_streams: bool,
 }
@@ -26,11 +27,13 @@ impl FileCopy {
     /// Gives `bytes` the attributes of the file from which they were read. `metadata` precedes that reading.
     pub fn new(bytes: Vec<u8>, file: &dyn SourceFile, metadata: &Metadata) -> Self {
         let metadata = Metadata { len: bytes.len() as u64, ..metadata.clone() };
+        let (xattrs, xattrs_failure) = PartialXattrs::split(file.xattrs());
         Self {
             bytes,
             position: 0,
             metadata,
-            xattrs: file.xattrs(),
+            xattrs,
+            xattrs_failure,
             flags: file.flags(),
             has_streams: file.has_streams(),
         }
@@ -38,7 +41,7 @@ impl FileCopy {
 
     /// The estimated memory of its content and extended attributes.
     pub fn memory_bytes(&self) -> usize {
-        self.bytes.len() + self.xattrs.as_deref().map_or(0, xattrs_memory_bytes)
+        self.bytes.len() + xattrs_memory_bytes(&self.xattrs)
     }
 }
 
@@ -62,7 +65,7 @@ impl SourceFile for FileCopy {
     }
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
-        self.xattrs.as_ref().cloned().map_err(|error| io::Error::new(error.kind(), error.to_string()))
+        PartialXattrs::join(self.xattrs.clone(), self.xattrs_failure)
     }
 
     fn has_streams(&self) -> bool {

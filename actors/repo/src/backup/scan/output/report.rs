@@ -1,19 +1,17 @@
 //! Collects what the walk has to say about the names that it did not store: problems, counts and warnings.
 //!
-//! Problems and counts travel with the next batch, so that a commit has exactly those of the entries in it.
+//! Problems and counts travel with the next batch, so that a commit has exactly those of the entries in it. Lost
+//! attributes are the exception: each cause is reported once, at the end of the walk.
 
-use std::{io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc};
 
-use env::files::Xattr;
-use protocol::path::Path;
+use env::files::{AttributeFailure, AttributeKind, PartialXattrs, Xattr};
+use protocol::path::{Path, PathBuf};
 
 use super::dry_run::{DryRunListing, DryRunOutcome};
 use crate::{
-    backup::{
-        pipeline::batch::{PlaintextBatch, SkippedCounts, WalkItem},
-        scan::describe_io_error,
-    },
-    problems::FileProblems,
+    backup::pipeline::batch::{PlaintextBatch, SkippedCounts, WalkItem},
+    problems::{FileProblems, PathProblem},
     progress::RunProgress,
 };
 
@@ -22,12 +20,20 @@ pub struct WalkReport {
     progress: Arc<RunProgress>,
     problems: FileProblems,
     skipped: SkippedCounts,
+    /// For each cause of lost attributes, the first entry and the number of others.
+    lost_xattrs: BTreeMap<AttributeFailure, (PathBuf, u64)>,
     dry_run: Option<DryRunListing>,
 }
 
 impl WalkReport {
     pub fn new(progress: Arc<RunProgress>, dry_run: Option<DryRunListing>) -> Self {
-        Self { progress, problems: FileProblems::default(), skipped: SkippedCounts::default(), dry_run }
+        Self {
+            progress,
+            problems: FileProblems::default(),
+            skipped: SkippedCounts::default(),
+            lost_xattrs: BTreeMap::new(),
+            dry_run,
+        }
     }
 
     pub fn progress(&self) -> &RunProgress {
@@ -44,15 +50,33 @@ impl WalkReport {
         self.progress.warn(warning);
     }
 
-    /// Returns the extended attributes. A read error is reported, but the entry is still backed up.
-    pub fn xattrs_or_problem(&mut self, path: &Path, read_result: io::Result<Vec<Xattr>>) -> Vec<Xattr> {
-        read_result.unwrap_or_else(|error| {
-            self.add_problem(
-                path,
-                format!("its extended attributes were not backed up: {}", describe_io_error(&error)),
-            );
-            Vec::new()
-        })
+    /// Returns the extended attributes that could be read, and counts the loss of the others. The entry is backed up
+    /// in either case.
+    pub fn readable_xattrs(&mut self, path: &Path, read_result: io::Result<Vec<Xattr>>) -> Vec<Xattr> {
+        let (xattrs, failure) = PartialXattrs::split(read_result);
+        if let Some(failure) = failure {
+            self.lost_xattrs.entry(failure).and_modify(|(_, others)| *others += 1).or_insert_with(|| (path.into(), 0));
+        }
+        xattrs
+    }
+
+    /// Reports each cause of lost attributes once, so that stored files do not count as unread.
+    pub fn report_lost_xattrs(&mut self) {
+        for (failure, (path, others)) in std::mem::take(&mut self.lost_xattrs) {
+            let mut reason = format!("{} in full", PathProblem::LOST_XATTRS);
+            if others > 0 {
+                reason += &format!(", nor were those of {others} more");
+            }
+            reason += &format!(": {failure}");
+            if failure.attribute == AttributeKind::AccessControl {
+                reason += "; without its access control list or security label, a restored file may admit other users";
+            }
+            if failure.is_error() {
+                self.add_problem(&path, reason);
+            } else {
+                self.warn(format!("{} is stored, but {reason}.", path.display()));
+            }
+        }
     }
 
     pub fn count_excluded(&mut self, count: u64) {

@@ -124,7 +124,7 @@ impl SourceScanner {
             );
         }
 
-        let xattrs = self.report.xattrs_or_problem(&path, xattrs);
+        let xattrs = self.report.readable_xattrs(&path, xattrs);
         // Windows marks the root of a drive as hidden, which would hide the directory to which it is restored.
         let flags = if system == System::Windows && self.stack.depth() == 1 { 0 } else { flags };
         let entry =

@@ -274,6 +274,7 @@ impl SourceScanner {
         let is_walk_complete = self.has_finished();
         batch.is_last = is_walk_complete;
         if is_walk_complete {
+            self.report.report_lost_xattrs();
             let volume_paths = self.volumes.manifest_paths(is_walk_complete);
             batch.items.push(WalkItem::EndOfWalk(volume_paths, self.coverage.to_coverage()));
         }

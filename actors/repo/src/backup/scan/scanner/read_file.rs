@@ -299,7 +299,7 @@ impl SourceScanner {
         // If the extended attributes are missing, the next backup must not reuse this entry either.
         let must_read_again =
             change != ChangeDuringRead::None || !open_file.has_reliable_timestamps || xattrs_result.is_err();
-        let xattrs = self.report.xattrs_or_problem(&open_file.path, xattrs_result);
+        let xattrs = self.report.readable_xattrs(&open_file.path, xattrs_result);
 
         let attributes = self.stored_attributes(&open_file.metadata);
         let variable_len = xattrs_memory_bytes(&xattrs) + inline_len;

@@ -52,7 +52,7 @@ impl SourceScanner {
             }
         };
 
-        let xattrs = self.report.xattrs_or_problem(&path, directory.xattrs());
+        let xattrs = self.report.readable_xattrs(&path, directory.xattrs());
         let attributes = self.stored_attributes(&metadata);
         let root = Entry { attributes, xattrs, ..Entry::default() }.with_flags(self.stack.system(), directory.flags());
         self.batch.add_small_item(WalkItem::RootDirectory(root));
@@ -435,6 +435,6 @@ impl SourceScanner {
 
     fn read_xattrs(&mut self, current_dir: &dyn Directory, name: &Blob, path: &Path) -> Vec<Xattr> {
         let handle = paths::to_entry_name(name).and_then(|name| current_dir.open_handle(name));
-        self.report.xattrs_or_problem(path, handle.and_then(|handle| handle.xattrs()))
+        self.report.readable_xattrs(path, handle.and_then(|handle| handle.xattrs()))
     }
 }
