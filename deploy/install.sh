@@ -40,8 +40,7 @@ can_use_units() {
         [ ! -e /usr/lib/systemd/system/nuthatch-client.service ]
 }
 
-install_units() { # ARCHIVE
-    tar -x -f "$1" -C "$work"
+install_units() {
     install -d -m 755 /usr/local/lib/systemd/system /etc/nuthatch /etc/nuthatch/actions
     install -m 644 "$work"/systemd/* /usr/local/lib/systemd/system
     for config in client.toml orchestrator.toml; do
@@ -69,7 +68,11 @@ trap 'exit 1' HUP INT TERM
 
 download SHA256SUMS
 units=
-if can_use_units && download_verified systemd.tar; then units=$work/$name; fi
+if can_use_units && download_verified systemd.tar; then
+    command -v tar >/dev/null || fail "The systemd units need tar, so nothing was installed. Install tar, and run this command again."
+    tar -x -f "$work/$name" -C "$work" || fail "$name cannot be unpacked, so nothing was installed."
+    units=yes
+fi
 download_verified "linux-$machine" || fail "This release has no program for $machine. Build one from the source."
 
 chmod 755 "$work/$name"
@@ -77,7 +80,7 @@ version=$("$work/$name" --version) || fail "$name does not run on this machine. 
 mv -f "$work/$name" "$directory/nuthatch"
 echo "Installed $version as $directory/nuthatch."
 if [ -n "$units" ]; then
-    install_units "$units"
+    install_units
     echo "Installed its systemd units. The services that you set up will start at boot."
 else
     echo "No systemd units were installed. For backups after a reboot, see \"Start at boot\" in docs/start/install.md."
