@@ -81,6 +81,10 @@ pub fn user_policy(partition: &str, bucket: &str, prefix: &str, lock_days: Optio
 pub fn bucket_policy(mut policy: Value, principal: &str) -> Value {
     for statement in policy["Statement"].as_array_mut().into_iter().flatten() {
         statement["Principal"] = json!({ "AWS": [principal] });
+        // Ceph up to Squid inverts `Null`, and would deny every upload. MinIO refuses this form in a key's policy.
+        if statement["Sid"] == "NoCopyByTicket" {
+            statement["Condition"] = json!({ "StringLike": { "s3:x-amz-copy-source": "*" } });
+        }
     }
     policy
 }
@@ -102,6 +106,13 @@ mod tests {
         let names_action =
             |statement: &Value| statement["Action"].as_array().unwrap().iter().any(|name| name == action);
         all.filter(|statement| statement["Effect"] == effect && names_action(statement)).collect()
+    }
+
+    #[test]
+    fn a_bucket_policy_denies_copies_without_the_condition_that_ceph_inverts() {
+        let policy = bucket_policy(user_policy("aws", "bucket", "fleet", Some(21)), "arn:aws:iam:::user/nuthatch");
+        let denial = statements(&policy, "Deny", "s3:PutObject")[0];
+        assert_eq!(denial["Condition"], json!({ "StringLike": { "s3:x-amz-copy-source": "*" } }));
     }
 
     #[test]

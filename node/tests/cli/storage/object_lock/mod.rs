@@ -48,10 +48,9 @@ enum Addition {
     Second,
 }
 
-/// Makes the two changes that the manual asks for on Ceph.
+/// Makes the change that the manual asks for on Ceph.
 fn adapted_to_ceph(mut policy: serde_json::Value, bucket: &str) -> serde_json::Value {
     let statements = policy["Statement"].as_array_mut().unwrap();
-    statements.retain(|statement| statement["Sid"] != "NoCopyByTicket");
     statements.push(json!({
         "Effect": "Allow",
         "Principal": { "AWS": ["arn:aws:iam:::user/owner"] },
