@@ -90,7 +90,7 @@ fn is_region(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
-/// Makes one request, and returns the region that a refusal names.
+/// Makes one request, and returns the region that a refusal names or implies.
 #[env::boxed]
 pub async fn ask_server(store: &S3ObjectStore) -> Option<String> {
     const WHAT: &str = "the bucket's region";
@@ -101,7 +101,11 @@ pub async fn ask_server(store: &S3ObjectStore) -> Option<String> {
     }
     let header = response.headers().get("x-amz-bucket-region").and_then(|value| value.to_str().ok()).map(str::to_owned);
     let body = read_error_body(&store.connection, WHAT, response).await;
-    header.or_else(|| xml_element(&String::from_utf8_lossy(&body), "Region")).filter(|region| is_region(region))
+    let body = String::from_utf8_lossy(&body);
+    // Cloudflare R2 refuses the regions of AWS, which a shell may export, except for the default one.
+    let is_unknown = xml_element(&body, "Code").as_deref() == Some("InvalidRegionName");
+    let named = header.or_else(|| xml_element(&body, "Region")).filter(|region| is_region(region));
+    named.or_else(|| is_unknown.then(|| DEFAULT.to_owned()))
 }
 
 /// Sets a storage's region. AWS serves a bucket only at the endpoint of its region.

@@ -184,6 +184,7 @@ fn advice(status: u16, code: &str) -> Option<&'static str> {
             "The key may not do this, or the ticket has expired: it must be allowed to put, get and list there (and \
              to delete, for pruning), and clocks must be right"
         }
+        (_, "InvalidRegionName") => "Leave out --region, or give one of the provider's regions",
         (_, "AccessControlListNotSupported") => PROBE_AGAIN_ADVICE,
         (413, _) | (_, "EntityTooLarge") => BODY_LIMIT_ADVICE,
         (507, _) => "The server needs a little free space on its disk even for this request",

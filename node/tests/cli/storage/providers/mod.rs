@@ -2,6 +2,7 @@
 
 mod archive_pruning;
 mod downloads;
+mod first_hour;
 pub mod proxy;
 
 use std::time::Duration;

@@ -32,6 +32,8 @@ pub enum Quirk {
     Quota,
     /// Garage names its region in the error.
     Region,
+    /// Cloudflare R2 refuses the regions of AWS, except for `us-east-1`.
+    OwnRegions,
     /// MinIO and SeaweedFS obey an unsigned `x-amz-copy-source`.
     CopySource,
     /// A lifecycle rule that the credential cannot read expires packs and test objects, but not the marker.
@@ -239,6 +241,9 @@ fn refusal(state: &Mutex<State>, request: &Request) -> Option<Vec<u8>> {
         }
         Quirk::Region if signature.contains("us-east-1") => {
             request.answer(400, "", "<Error><Code>AuthorizationHeaderMalformed</Code><Region>garage</Region></Error>")
+        }
+        Quirk::OwnRegions if signature.contains("eu-central-1") => {
+            request.error(400, "InvalidRegionName", "The region name is not valid")
         }
         Quirk::OldVersionsRule if request.target.contains("lifecycle") => request.answer(200, "", OLD_VERSIONS_RULE),
         Quirk::NoTrash if request.method == "DELETE" && path.contains("/probe/") => request.answer(204, "", ""),
