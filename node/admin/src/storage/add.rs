@@ -165,7 +165,7 @@ async fn add_storage(
         return Err(name_taken(namesake));
     }
 
-    let credential = keys.prepare(&mut storage, &args.location.options, output).await?;
+    let (credential, created_key) = keys.prepare(&mut storage, &args.location.options, output).await?;
     let new_storage = NewStorage {
         storage,
         credential,
@@ -174,10 +174,13 @@ async fn add_storage(
         refill: args.refill,
         allow_archive: args.allow_archive,
     };
-    let added = new_storage.add(session).await?;
-    if args.refill {
-        await_ledger_backup(session, output).await;
+    let added = Box::pin(new_storage.add(session)).await;
+    if !args.refill {
+        return created_key.delete_on_failure(added, output).await;
     }
+    // A refill can fail after the cluster has received the key, which must then stay.
+    let added = added?;
+    await_ledger_backup(session, output).await;
     Ok(added)
 }
 

@@ -50,7 +50,7 @@ pub use self::{
     },
     probe::{ProbeResult, ProbeVerdict},
     provision::{
-        ProvisionOutcome,
+        NewKey, ReportNote,
         policy::{bucket_policy, user_policy},
     },
     stores::directory_store::directory_storage,
@@ -101,13 +101,15 @@ impl S3Storages {
     }
 
     /// Creates a storage's bucket if it is missing, and with `with_key` a credential that is limited to the repository.
+    /// Returns when the storage serves both reliably.
     pub async fn provision(
         &self,
         storage: &Storage,
         administrator: &StorageCredential,
         with_key: bool,
-    ) -> Result<ProvisionOutcome, StoreError> {
-        Box::pin(provision::run(self, storage, administrator, with_key)).await
+        report: ReportNote<'_>,
+    ) -> Result<Option<NewKey>, StoreError> {
+        Box::pin(provision::run(self, storage, administrator, with_key, report)).await
     }
 
     /// Finds out which upload headers a storage needs, probes it with those, and notes the results in its record.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use node_host::os;
 use node_s3::{
     client as s3,
-    client::{S3Storages, StorageAddress},
+    client::{NewKey, S3Storages, StorageAddress},
 };
 use protocol::record::{Storage, StorageCredential, StorageFlag};
 
@@ -14,7 +14,11 @@ use super::{
     probe::error_at,
     read_ca_certificates, read_credential,
 };
-use crate::{command, error::CliError, terminal::output::CommandOutput};
+use crate::{
+    command,
+    error::{CliError, ErrorCode},
+    terminal::output::CommandOutput,
+};
 
 /// Parses an address. `s3://BUCKET` is at the endpoint that the variables of the AWS tools name, or else at AWS.
 pub fn parse(address: &str) -> Result<StorageAddress, CliError> {
@@ -121,26 +125,47 @@ impl StorageKeys {
     }
 
     /// Finds the region, creates whatever an administrator has to, and returns the cluster's credential.
+    /// The caller passes the result of using it through [`CreatedKey::delete_on_failure`].
     #[env::boxed]
     pub async fn prepare(
         self,
         storage: &mut Storage,
         options: &BucketArgs,
         output: CommandOutput,
-    ) -> Result<StorageCredential, CliError> {
+    ) -> Result<(StorageCredential, CreatedKey), CliError> {
         let (Self::Cluster(first) | Self::Administrator(first, _)) = &self;
         discover_region(storage, options, first).await?;
         match self {
-            Self::Cluster(credential) => Ok(credential),
+            Self::Cluster(credential) => Ok((credential, CreatedKey::default())),
             Self::Administrator(administrator, cluster_credential) => {
-                let provisioned =
-                    S3Storages::standalone()?.provision(storage, &administrator, cluster_credential.is_none()).await;
-                let provisioned = provisioned.map_err(|error| error_at(storage, error))?;
-                for note in &provisioned.notes {
-                    output.note(note);
-                }
-                cluster_credential.or(provisioned.credential).ok_or_else(|| CliError::internal("no key was created"))
+                let report = |note: &str| output.note(note);
+                let storages = S3Storages::standalone()?;
+                let key = storages.provision(storage, &administrator, cluster_credential.is_none(), &report).await;
+                let key = key.map_err(|error| error_at(storage, error))?;
+                let credential = cluster_credential.or_else(|| key.as_ref().map(|key| key.credential.clone()));
+                let credential = credential.ok_or_else(|| CliError::internal("no key was created"))?;
+                Ok((credential, CreatedKey(key.map(Box::new))))
             }
         }
+    }
+}
+
+/// The key that was created for a storage, if one was.
+#[derive(Default)]
+pub struct CreatedKey(Option<Box<NewKey>>);
+
+impl CreatedKey {
+    /// Deletes the key if the storage was not added. After an unclear failure the cluster may use the key, so it stays.
+    pub async fn delete_on_failure<T>(self, added: Result<T, CliError>, output: CommandOutput) -> Result<T, CliError> {
+        match (self.0, added.as_ref().err().map(|error| error.code)) {
+            (Some(key), Some(ErrorCode::Retry)) => output.note(&format!(
+                "Warning: The cluster may have received the access key {}, so that was kept. Delete it once you have \
+                 repeated this command successfully.",
+                key.credential.access_key
+            )),
+            (Some(key), Some(_)) => output.note(&key.delete().await),
+            _ => {}
+        }
+        added
     }
 }

@@ -343,6 +343,9 @@ fn real_server_gets_a_bucket_and_a_restricted_key() {
     assert_eq!(made["pruning"], true, "the bucket is versioned, and the key cannot delete versions: {made}");
     let _server = site.join(&made);
     assert_eq!(site.run("storage list").well()["storages"][0]["flags"], serde_json::json!([]), "{made}");
+    let refused = site.run(&format!("storage add second --endpoint {address}/nuthatch --admin-credentials-file key"));
+    refused.fails(1, "invalid", &["already uses this location"]);
+    assert!(refused.stdout.contains("Deleted the access key NUTHATCH"), "{refused:?}");
     site.use_storage("storage prune --now", &format!("{address}/nuthatch --credentials-file key"));
 }
 

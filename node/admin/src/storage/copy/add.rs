@@ -277,11 +277,12 @@ impl NewCopy {
         {
             copy.ca_certificates.clone_from(&earlier.storage.ca_certificates);
         }
-        let credential = keys.prepare(&mut copy, &options, output).await?;
+        let (credential, created_key) = keys.prepare(&mut copy, &options, output).await?;
         // An adopted copy keeps its settings, unless it was on a remote.
         let kept_settings = earlier.map(|earlier| earlier.settings).filter(|settings| settings.remote().is_none());
         let settings = kept_settings.unwrap_or_default().with_write_cache(false);
-        Box::pin(self.test_and_submit(session, &storage, (copy, credential), settings, output)).await
+        let added = Box::pin(self.test_and_submit(session, &storage, (copy, credential), settings, output)).await;
+        created_key.delete_on_failure(added, output).await
     }
 
     /// Returns the storage to copy, and with `--adopt` the copy to update. Names are unique in the cluster, so that the

@@ -32,6 +32,9 @@ use super::{
 /// The check of whether the server obeys headers that were not signed.
 pub const UNSIGNED_HEADERS_CHECK: &str = "unsigned_headers";
 
+const NEW_VERSIONING: &str = "the storage does not find an object that it has just accepted. At AWS, that can happen \
+    for 15 minutes after versioning is first turned on, so try again after that time";
+
 /// Runs a test, and turns an unclear answer into a warning. Such an answer proves nothing, but does not make the
 /// storage unusable either.
 async fn or_untested(
@@ -68,6 +71,14 @@ impl<'a> StorageProbe<'a> {
     #[env::boxed]
     pub async fn run(&self) -> Result<Vec<ProbeResult>, StoreError> {
         let settings = bucket::check_settings(self).await?;
+        let is_versioned = settings.keeps_versions;
+        Box::pin(self.run_with(settings)).await.map_err(|error| match error {
+            StoreError::NotFound { .. } if is_versioned => StoreError::Invalid { reason: NEW_VERSIONING.into() },
+            error => error,
+        })
+    }
+
+    async fn run_with(&self, settings: bucket::SettingsFindings) -> Result<Vec<ProbeResult>, StoreError> {
         let deletion = deletion::probe(self.store, &self.new_padded_path(TRASH_NAME_BYTES_MAX)).await?;
         // The credential may not be allowed to read the bucket's settings.
         let keeps_versions = settings.keeps_versions || deletion == DeleteEffect::Delayed;

@@ -2,6 +2,7 @@
 
 use ::env::{Rng, store::StoreError};
 use argon2::{Algorithm, Argon2, Params, Version};
+use bytes::Bytes;
 use chacha20poly1305::{
     ChaCha20Poly1305, KeyInit as _,
     aead::{Aead as _, Payload},
@@ -19,6 +20,7 @@ use crate::client::location::invalid;
 /// A path that only MinIO answers without a credential.
 pub const HEALTH_PATH: &str = "/minio/health/live";
 const ADD_KEY_PATH: &str = "/minio/admin/v3/add-service-account";
+const DELETE_KEY_PATH: &str = "/minio/admin/v3/delete-service-account";
 /// The number of the cipher suite Argon2id with ChaCha20-Poly1305.
 const CIPHER_SUITE: u8 = 1;
 /// The flag of the last fragment of a stream. A request is shorter than one fragment, which holds 16 KiB.
@@ -42,6 +44,12 @@ pub async fn create_key(
     };
     admin.send("the new access key", "s3", (Method::PUT, ADD_KEY_PATH), &[], body.into()).await?;
     Ok(key)
+}
+
+/// Deletes a key that `create_key` has made.
+pub async fn delete_key(admin: &BucketAdmin, access_key: &str) -> Result<(), StoreError> {
+    let path = format!("{DELETE_KEY_PATH}?accessKey={access_key}");
+    admin.send("the deletion of the access key", "s3", (Method::DELETE, &path), &[], Bytes::new()).await.map(drop)
 }
 
 /// Encrypts a request under the caller's secret key, as the admin API requires: salt, suite, nonce, and one fragment.

@@ -1,14 +1,14 @@
 //! Provisioning of a bucket and a restricted key with an administrator's credential, which is not kept.
 //!
-//! Invariant: no setting of a bucket is changed unless this call has created the bucket.
+//! Invariant: no setting of a bucket is changed unless this call has created the bucket. A call that fails deletes
+//! the key that it has created.
 
+mod delays;
 mod iam;
 mod minio;
 pub mod policy;
 
-use std::time::Duration;
-
-use ::env::{ObjectStore as _, store::StoreError};
+use ::env::store::StoreError;
 use bytes::Bytes;
 use hyper::Method;
 use protocol::{
@@ -16,7 +16,7 @@ use protocol::{
     record::{Storage, StorageCredential},
 };
 
-use self::policy::user_policy;
+use self::{iam::IamUser, policy::user_policy};
 use super::{
     S3Storages,
     built_in::RETENTION_DAYS,
@@ -31,16 +31,45 @@ use super::{
 };
 
 const XMLNS: &str = r#"xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#;
-/// The number of seconds for which a new key may be unknown. AWS takes about ten to spread it.
-const KEY_DELAY_SECS: u32 = 60;
 
-/// The result of provisioning.
-#[derive(Debug)]
-pub struct ProvisionOutcome {
-    /// The new key, if one was asked for.
-    pub credential: Option<StorageCredential>,
-    /// A sentence for each thing that was created, or could not be.
-    pub notes: Vec<String>,
+/// Receives a sentence for each thing that is created or waited for.
+pub type ReportNote<'a> = &'a (dyn Fn(&str) + Sync);
+
+/// A key that provisioning has created, with the means to delete it again.
+pub struct NewKey {
+    /// The key.
+    pub credential: StorageCredential,
+    owner: KeyOwner,
+}
+
+enum KeyOwner {
+    MinioAdministrator(BucketAdmin),
+    IamUser(IamUser),
+}
+
+impl KeyOwner {
+    /// Deletes a key, and the user that was created for it. Returns a sentence that says what has happened.
+    async fn delete(&self, access_key: Option<&str>) -> String {
+        let (what, deleted) = match self {
+            Self::MinioAdministrator(admin) => {
+                let access_key = access_key.unwrap_or_default();
+                (format!("access key {access_key}"), minio::delete_key(admin, access_key).await)
+            }
+            Self::IamUser(user) => (format!("IAM user {}", user.name), user.delete(access_key).await),
+        };
+        match deleted {
+            Ok(()) => format!("Deleted the {what} again, because nothing uses it."),
+            Err(error) => format!("Warning: Delete the unused {what} yourself, because {error}."),
+        }
+    }
+}
+
+impl NewKey {
+    /// Deletes the key, and returns a sentence that says whether that has worked.
+    #[env::boxed]
+    pub async fn delete(&self) -> String {
+        self.owner.delete(Some(&self.credential.access_key)).await
+    }
 }
 
 /// The API that creates keys.
@@ -57,7 +86,8 @@ pub async fn run(
     storage: &Storage,
     credential: &StorageCredential,
     with_key: bool,
-) -> Result<ProvisionOutcome, StoreError> {
+    report: ReportNote<'_>,
+) -> Result<Option<NewKey>, StoreError> {
     let admin = BucketAdmin { store: storages.s3_store(storage, credential)?.with_retries() };
     let (bucket_exists, is_minio) = admin.find_bucket().await?;
     let api = if is_minio { Some(KeyApi::Minio) } else { iam::endpoint_for(storage).map(KeyApi::Iam) };
@@ -68,18 +98,23 @@ pub async fn run(
                 .into(),
         );
     }
-    let mut notes = if bucket_exists {
-        vec![format!("The bucket {} exists already, so its settings were left as they are.", storage.bucket)]
+    if bucket_exists {
+        report(&format!("The bucket {} exists already, so its settings were left as they are.", storage.bucket));
     } else {
-        admin.create_bucket(storage).await?
-    };
+        report(&admin.create_bucket(storage).await?);
+    }
     // A key that was made elsewhere may not be allowed to read the rules.
     if bucket_exists
         && !with_key
         && let Ok(Some(rules)) = LifecycleRules::read(&admin.store).await
+        && let Some(rule) = rules.describe_short_undo()
     {
-        notes.extend(rules.describe_short_undo().map(|rule| format!("{rule} Keep them for at least 14 days.")));
+        report(&format!("{rule} Keep them for at least 14 days."));
     }
+    // The long wait comes before the key, so that an interruption leaves none. An existing bucket may be the one that
+    // an interrupted call has created.
+    delays::await_versioning(storages, storage, credential, report).await?;
+
     // MinIO knows only the standard partition, whatever its region is called.
     let partition = region::AwsPartition::of(if is_minio { region::DEFAULT } else { &storage.region });
     // The key of a locked bucket is ready for the renewal of its locks.
@@ -89,25 +124,31 @@ pub async fn run(
         None
     };
     let policy = user_policy(partition.name, &storage.bucket, &storage.prefix, lock_days);
-    let (key, owner) = match api {
+    let (key, owner_name) = match api {
         Some(KeyApi::Minio) if with_key => {
-            (minio::create_key(&admin, credential, &policy).await?, "the administrator".into())
+            let credential = minio::create_key(&admin, credential, &policy).await?;
+            (NewKey { credential, owner: KeyOwner::MinioAdministrator(admin) }, "the administrator".into())
         }
         Some(KeyApi::Iam(endpoint)) if with_key => {
-            iam::create_key(storages, (&endpoint, storage), credential, &policy).await?
+            let user = IamUser::create(storages, (&endpoint, storage), credential).await?;
+            let created = user.create_key(&policy).await;
+            let owner_name = format!("the new IAM user {}", user.name);
+            let owner = KeyOwner::IamUser(user);
+            if created.is_err() {
+                report(&owner.delete(None).await);
+            }
+            (NewKey { credential: created?, owner }, owner_name)
         }
-        _ => return Ok(ProvisionOutcome { credential: None, notes }),
+        _ => return Ok(None),
     };
-    notes.push(format!("Created the access key {} of {owner}, limited to this repository.", key.access_key));
-    let store = storages.s3_store(storage, &key)?;
-    // Wait until the storage accepts the new key.
-    for _ in 0..KEY_DELAY_SECS {
-        match store.list(super::PROBE_DIRECTORY).await {
-            Err(StoreError::Refused { .. }) => storages.clock.sleep(Duration::from_secs(1)).await,
-            _ => break,
-        }
+    let access_key = &key.credential.access_key;
+    report(&format!("Created the access key {access_key} of {owner_name}, limited to this repository."));
+
+    if let Err(error) = delays::await_key(storages, storage, &key.credential, report).await {
+        report(&key.delete().await);
+        return Err(error);
     }
-    Ok(ProvisionOutcome { credential: Some(key), notes })
+    Ok(Some(key))
 }
 
 /// A server, with the administrator's credential.
@@ -140,7 +181,7 @@ impl BucketAdmin {
 
     /// Creates the bucket with versioning and a lifecycle rule for old versions. Returns the note for the user, which
     /// reports a setting that failed.
-    async fn create_bucket(&self, storage: &Storage) -> Result<Vec<String>, StoreError> {
+    async fn create_bucket(&self, storage: &Storage) -> Result<String, StoreError> {
         let location = match &*storage.region {
             region::DEFAULT => String::new(),
             region => format!(
@@ -163,7 +204,7 @@ impl BucketAdmin {
                 Err(error) => format!("It is versioned, but frees no space until you add a lifecycle rule: {error}."),
             },
         };
-        Ok(vec![format!("Created the bucket {}. {outcome}", storage.bucket)])
+        Ok(format!("Created the bucket {}. {outcome}", storage.bucket))
     }
 
     async fn put_setting(&self, what: &str, query: &str, document: String) -> Result<(), StoreError> {

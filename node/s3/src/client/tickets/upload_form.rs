@@ -4,7 +4,10 @@ use ::env::{ObjectStore as _, store::StoreError};
 use bytes::Bytes;
 use protocol::record::{Storage, StorageCredential, StorageFlag};
 
-use crate::client::{ProbeResult, S3Storages, probe::bucket::read_bucket_setting, versioning::deletion};
+use crate::client::{
+    ProbeResult, S3Storages, probe::bucket::read_bucket_setting, transport::response::is_unknown_key,
+    versioning::deletion,
+};
 
 const TEST_BODY: &[u8] = b"Nuthatch tests which upload headers this storage accepts.\n";
 
@@ -94,7 +97,8 @@ pub async fn detect(
                 let _ = store.delete(&path).await;
                 return Ok(form);
             }
-            Err(error @ StoreError::Refused { .. }) => refusal = refusal.or(Some(error)),
+            // A server that has not learned of a new key yet says nothing about the headers.
+            Err(error @ StoreError::Refused { .. }) if !is_unknown_key(&error) => refusal = refusal.or(Some(error)),
             Err(error) => return Err(error),
         }
     }

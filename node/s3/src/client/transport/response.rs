@@ -71,6 +71,12 @@ fn mentions(code: Option<&str>, message: Option<&str>, phrases: &[&str]) -> bool
     phrases.iter().any(|phrase| text.contains(phrase))
 }
 
+/// Whether the storage has refused a request because it does not know the access key.
+pub fn is_unknown_key(error: &StoreError) -> bool {
+    // `quote_answer` puts the storage's error code first.
+    matches!(error, StoreError::Refused { answer, .. } if answer.starts_with("InvalidAccessKeyId"))
+}
+
 /// Whether a request that got this status may succeed if it is repeated.
 pub fn is_transient(status: u16) -> bool {
     matches!(classify_failure("", status, None, None), StoreError::Unclear { .. }) && status >= 400

@@ -24,7 +24,7 @@ use node_session::{
     storage::{
         NewStorage,
         args::CredentialArgs,
-        location::StorageKeys,
+        location::{CreatedKey, StorageKeys},
         probe::risk_warnings,
         read_ca_certificates, read_credential,
         recovery::{BUILT_IN_BUCKET, BUILT_IN_PREFIX},
@@ -212,9 +212,11 @@ async fn add_storage(
     bucket: Option<(Storage, StorageKeys)>,
     output: CommandOutput,
 ) -> Result<(), CliError> {
+    let mut created_key = CreatedKey::default();
     let (mut storage, credential) = match (bucket, &state.directory) {
         (Some((mut storage, keys)), _) => {
-            let credential = keys.prepare(&mut storage, &args.options, output).await?;
+            let (credential, key) = keys.prepare(&mut storage, &args.options, output).await?;
+            created_key = key;
             (storage, credential)
         }
         (None, Some(directory)) => built_in_storage(state, directory).await?,
@@ -224,7 +226,8 @@ async fn add_storage(
         }
     };
     storage.repository = state.repository.parse().map_err(|error| CliError::invalid(format!("setup.json: {error}")))?;
-    let added = NewStorage::new(storage, credential).add(session).await?;
+    let added = Box::pin(NewStorage::new(storage, credential).add(session)).await;
+    let added = created_key.delete_on_failure(added, output).await?;
     for danger in risk_warnings(&added.findings) {
         output.note(&format!("Note: {danger}"));
     }

@@ -28,3 +28,34 @@ fn a_region_from_the_shell_is_dropped_if_the_server_refuses_it() {
     run(add().env("AWS_REGION", "eu-central-1")).well();
     assert_eq!(listed(&fleet)["region"], "us-east-1");
 }
+
+#[test]
+#[ignore = "variation"]
+fn new_versioning_and_a_new_key_are_waited_for_and_a_failure_leaves_no_user() {
+    const CREATION: &str = "CreateUser PutUserPolicy CreateAccessKey";
+    let (fleet, proxy) = start(&[Quirk::NewVersioning, Quirk::NewKey]);
+    let add = |name| run(&mut add_command(&fleet, &proxy, name, "--admin-credentials-file"));
+    let notes = add("main").well()["notes"].to_string();
+    assert!(notes.contains("up to 15 minutes") && notes.contains("accept the new key"), "{notes}");
+    assert_eq!(proxy.take_iam_actions(), CREATION);
+    assert_eq!(listed(&fleet)["flags"], serde_json::json!([]));
+
+    proxy.set(&[]);
+    let refused = add("second");
+    refused.fails(1, "invalid", &["already uses this location"]);
+    assert!(refused.stdout.contains("Deleted the IAM user nuthatch-bucket-"), "{refused:?}");
+    assert_eq!(proxy.take_iam_actions(), format!("{CREATION} DeleteAccessKey DeleteUserPolicy DeleteUser"));
+
+    proxy.set(&[Quirk::NoNewKeys]);
+    add("second").fails(1, "denied", &["iam:CreateAccessKey"]);
+    assert_eq!(proxy.take_iam_actions(), format!("{CREATION} DeleteUserPolicy DeleteUser"));
+}
+
+#[test]
+#[ignore = "variation"]
+fn the_delays_of_a_bucket_and_a_key_from_elsewhere_are_not_taken_for_other_faults() {
+    let (fleet, proxy) = start(&[Quirk::NewVersioning, Quirk::UnknownKeyOnce]);
+    let add = || run(&mut add_command(&fleet, &proxy, "main", "--credentials-file"));
+    add().fails(1, "denied", &["does not know this access key"]);
+    add().fails(1, "invalid", &["15 minutes after versioning"]);
+}

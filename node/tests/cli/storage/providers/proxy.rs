@@ -45,6 +45,14 @@ pub enum Quirk {
     NoTrash,
     /// AWS accepts a temporary credential. Its token here is `SESSION_TOKEN`.
     SessionToken,
+    /// AWS answers 404 for some new objects after versioning is turned on. Here it is the third read, and the sixth.
+    NewVersioning,
+    /// Some servers of AWS do not know a new key yet. Here they get its second request, and its fourth.
+    NewKey,
+    /// The next upload reaches a server that does not know the key.
+    UnknownKeyOnce,
+    /// IAM refuses to create keys.
+    NoNewKeys,
 }
 
 pub const SESSION_TOKEN: &str = "the-session-token";
@@ -63,6 +71,11 @@ struct State {
     copies: Vec<String>,
     pack_reads: PackReads,
     ticketed_reads_running: usize,
+    /// The actions that IAM was asked for.
+    iam_actions: Vec<String>,
+    probe_reads: u32,
+    /// The requests since IAM has created a key.
+    new_key_requests: Option<u32>,
 }
 
 /// The GET requests for packs.
@@ -118,6 +131,11 @@ impl Proxy {
 
     pub fn requests(&self) -> u64 {
         self.state.lock().unwrap().requests
+    }
+
+    /// Returns the calls of IAM since the previous call, with spaces between them.
+    pub fn take_iam_actions(&self) -> String {
+        std::mem::take(&mut self.state.lock().unwrap().iam_actions).join(" ")
     }
 
     /// Returns the reads since the previous call.
@@ -220,6 +238,12 @@ fn refusal(state: &Mutex<State>, request: &Request) -> Option<Vec<u8>> {
     if is_get && state.copies.contains(&path) {
         return request.answer(200, "", "the bytes of another object");
     }
+    if let Some(form) = request.body.strip_prefix(b"Action=") {
+        return answer_as_iam(&mut state, request, str::from_utf8(form).ok()?.split('&').next()?);
+    }
+    let is_probe_read = !is_put && request.method != "DELETE" && path.contains("/probe/");
+    state.probe_reads += u32::from(is_probe_read);
+    state.new_key_requests = state.new_key_requests.map(|count| count + 1);
     let signature = format!("{}{}", request.target, request.header("authorization").unwrap_or_default());
     state.quirks.clone().into_iter().find_map(|quirk| match quirk {
         Quirk::NoConditional if is_put && has("if-none-match") => request.error(501, "NotImplemented", "a header"),
@@ -245,6 +269,14 @@ fn refusal(state: &Mutex<State>, request: &Request) -> Option<Vec<u8>> {
         Quirk::OwnRegions if signature.contains("eu-central-1") => {
             request.error(400, "InvalidRegionName", "The region name is not valid")
         }
+        Quirk::NewVersioning if is_probe_read && matches!(state.probe_reads, 3 | 6) => {
+            request.error(404, "NoSuchKey", "The specified key does not exist.")
+        }
+        Quirk::NewVersioning if request.target.contains("versioning") => {
+            request.answer(200, "", "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>")
+        }
+        Quirk::NewKey if matches!(state.new_key_requests, Some(2 | 4)) => request.error(403, "InvalidAccessKeyId", ""),
+        Quirk::UnknownKeyOnce if is_put && state.quirks.remove(&quirk) => request.error(403, "InvalidAccessKeyId", ""),
         Quirk::OldVersionsRule if request.target.contains("lifecycle") => request.answer(200, "", OLD_VERSIONS_RULE),
         Quirk::NoTrash if request.method == "DELETE" && path.contains("/probe/") => request.answer(204, "", ""),
         Quirk::CopySource if has("x-amz-copy-source") => {
@@ -253,6 +285,23 @@ fn refusal(state: &Mutex<State>, request: &Request) -> Option<Vec<u8>> {
         }
         _ => None,
     })
+}
+
+/// The key that IAM hands out is the built-in storage's own.
+fn answer_as_iam(state: &mut State, request: &Request, action: &str) -> Option<Vec<u8>> {
+    state.iam_actions.push(action.into());
+    if action != "CreateAccessKey" {
+        return request.answer(200, "", "");
+    }
+    if state.quirks.contains(&Quirk::NoNewKeys) {
+        return request.error(403, "AccessDenied", "not authorized to perform iam:CreateAccessKey");
+    }
+    state.new_key_requests = Some(0);
+    request.answer(
+        200,
+        "",
+        "<AccessKeyId>the-access-key</AccessKeyId><SecretAccessKey>the-secret-key</SecretAccessKey>",
+    )
 }
 
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it is the outside world")]

@@ -306,16 +306,19 @@ async fn carry_out(
         plan.read_again(args, env).await?;
     }
     let mut exit = if plan.remains.damaged_commits.is_empty() { CommandExit::Success } else { CommandExit::FileErrors };
+    let mut created_key = location::CreatedKey::default();
     let primary = match (plan.new_bucket.take(), &state.directory) {
         (Some((mut bucket, keys)), _) => {
-            let credential = keys.prepare(&mut bucket, &args.options, output).await?;
+            let (credential, key) = keys.prepare(&mut bucket, &args.options, output).await?;
+            created_key = key;
             Some((bucket, credential))
         }
         (None, Some(directory)) => Some(cluster::built_in_storage(state, directory).await?),
         (None, None) => None,
     };
     if let Some((mut primary, credential)) = primary {
-        let findings = probe::adapt(env, &mut primary, &credential).await?;
+        let findings = probe::adapt(env, &mut primary, &credential).await;
+        let findings = created_key.delete_on_failure(findings, output).await?;
         for danger in probe::risk_warnings(&findings) {
             output.note(&format!("Note: {danger}"));
         }
