@@ -237,7 +237,8 @@ async fn end_of_locks(
 }
 
 /// Starts a run, and follows it until it has ended, keeps failing or waits for its day to pass.
-pub(super) async fn run_once(
+#[env::boxed]
+pub async fn run_once(
     session: &OperatorSession,
     repository: RepositoryId,
     options: PruneOptions,
@@ -259,7 +260,7 @@ fn work_since(before: &StoragePruning, domain: &DomainPruning) -> PruneTotals {
 }
 
 /// The work in all domains between two states of a storage.
-pub(super) fn work_between(before: &StoragePruning, after: &StoragePruning) -> PruneTotals {
+pub fn work_between(before: &StoragePruning, after: &StoragePruning) -> PruneTotals {
     let per_domain = after.domains.iter().map(|domain| work_since(before, domain));
     per_domain.fold(PruneTotals::default(), |sum, work| PruneTotals {
         snapshots: sum.snapshots + work.snapshots,
@@ -270,7 +271,7 @@ pub(super) fn work_between(before: &StoragePruning, after: &StoragePruning) -> P
 }
 
 /// Fails if a run has stopped early or keeps failing. The error mentions the bytes that were `freed` so far.
-pub(super) fn check_finished(after: &StoragePruning, freed: u64) -> Result<(), CliError> {
+pub fn check_finished(after: &StoragePruning, freed: u64) -> Result<(), CliError> {
     let mut problems = Vec::new();
     for domain in &after.domains {
         let error = domain.progress.as_ref().and_then(|progress| progress.error.as_ref());

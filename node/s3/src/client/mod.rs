@@ -38,7 +38,10 @@ use self::{
         ticketed_store::S3TicketedStore,
         upload_form::{self, UploadForm},
     },
-    transport::connection::{self, StorageConnection},
+    transport::{
+        connection::{self, StorageConnection},
+        response::xml_element,
+    },
     versioning::undelete,
 };
 pub use self::{
@@ -48,7 +51,7 @@ pub use self::{
         ca::parse_certificates,
         is_bucket_name, is_remote_http, region,
     },
-    probe::{ProbeResult, ProbeVerdict},
+    probe::{ProbeResult, ProbeVerdict, UNSIGNED_HEADERS_CHECK},
     provision::{
         NewKey, ReportNote,
         policy::{bucket_policy, user_policy},
@@ -110,6 +113,14 @@ impl S3Storages {
         report: ReportNote<'_>,
     ) -> Result<Option<NewKey>, StoreError> {
         Box::pin(provision::run(self, storage, administrator, with_key, report)).await
+    }
+
+    /// Whether a bucket is versioned. None if the storage does not say.
+    #[env::boxed]
+    pub async fn keeps_versions(&self, storage: &Storage, credential: &StorageCredential) -> Option<bool> {
+        let store = self.s3_store(storage, credential).ok()?.with_retries();
+        let (status, _, document) = probe::bucket::read_bucket_setting(&store, "versioning").await.ok()?;
+        (status == 200).then(|| xml_element(&document, "Status").as_deref() == Some("Enabled"))
     }
 
     /// Finds out which upload headers a storage needs, probes it with those, and notes the results in its record.

@@ -2,9 +2,12 @@
 
 use std::os::unix::fs::symlink;
 
-use crate::support::{
-    fleet::{Fleet, nuthatch, put, run},
-    trees::files_below,
+use crate::{
+    storage::providers::proxy::{Proxy, Quirk},
+    support::{
+        fleet::{Fleet, nuthatch, put, run},
+        trees::files_below,
+    },
 };
 
 #[test]
@@ -56,10 +59,27 @@ fn demo_uses_an_existing_s3_server_and_leaves_it_unchanged() {
     };
     let said = demo("bucket").well();
     assert_eq!((&said["identical"], &said["orchestrator_killed"]), (&true.into(), &true.into()), "{said}");
+    assert!(said["objects_pruned"].as_u64().is_some_and(|count| count > 0), "{said}");
     demo("no-such-bucket").fails(1, "denied", &["no-such-bucket", "NoSuchBucket", "Create that bucket"]);
     assert!(std::fs::read_dir(&scratch).unwrap().next().is_none(), "the demo left files behind");
     let left = files_below(&fleet.path("storage/objects/buckets/bucket"));
     assert!(left.is_empty(), "the demo left objects: {left:?}");
     let done = run(nuthatch().args(["demo", "--json", "--s3", "https://s3.example.org", "--bucket", "b"]));
     done.fails(2, "usage", &["credential", "--access-key-file"]);
+}
+
+#[test]
+#[ignore = "variation"]
+fn demo_fails_on_a_bucket_that_expires_backups_and_mentions_its_old_versions() {
+    let fleet = Fleet::waiting();
+    let proxy = Proxy::start(&fleet.storage.said[0], &[Quirk::Expiration, Quirk::Versioned]);
+    put(&fleet.path("source/file"), "some text");
+    let mut command = nuthatch();
+    command.args(["demo", "--json", "--s3", &proxy.endpoint, "--bucket", "bucket", &fleet.file("source")]);
+    let done =
+        run(command.args(["--access-key-file", &fleet.file("access"), "--secret-key-file", &fleet.file("secret")]));
+    done.fails(1, "internal", &["Do not use this bucket", "old-backups"]);
+    let report = done.json();
+    assert_eq!(report["identical"], true);
+    assert!(report["notes"].to_string().contains("is versioned, so it keeps"), "{report}");
 }

@@ -6,6 +6,7 @@
 mod compare;
 mod loss;
 mod play;
+mod prune;
 mod report;
 mod sample;
 mod stage;
@@ -29,6 +30,9 @@ use self::{report::DemoReport, storage::DemoStorageArgs};
 ///
 /// DIR is only read. The files that change between the two backups are in a small directory of the demo's own, which is
 /// backed up together with DIR.
+///
+/// With --s3, the demo is a trial of that server. It also prints what `nuthatch storage check` finds, prunes the first
+/// backup, and says what stays in the bucket. It fails if the bucket would endanger backups.
 ///
 /// With --web, the demo instead enrolls five machines with a few backups each, of which one is late, and prints a link
 /// to their web page, whose charts have a month of sample data. Ctrl-C stops the fleet and removes it.
@@ -68,13 +72,13 @@ pub async fn run(args: DemoArgs, output: CommandOutput) -> Result<CommandExit, C
     let mut stage = stage::DemoCluster::open(&args).await?;
     if args.web {
         let served = Box::pin(web::run(&mut stage, args.port.unwrap_or(0), &mut signals, output)).await;
-        let ended = stage.end(false).await;
+        let ended = stage.end(false, output).await;
         return served.and(ended).map(|_| CommandExit::Success);
     }
     let played = signals.run_until_signal(Box::pin(play::run_steps(&args, output, &mut stage))).await;
     let played = played.unwrap_or_else(|| Err(CliError::cancelled("the demo was interrupted and has cleaned up")));
     let keep = args.keep && played.is_ok();
-    let ended = stage.end(keep).await;
+    let ended = stage.end(keep, output).await;
     // Report the earlier error first.
     let report = played?;
     let kept = ended?;

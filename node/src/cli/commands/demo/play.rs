@@ -15,6 +15,7 @@ use env::{
     run_blocking,
 };
 use node_host::passphrase::Passphrase;
+use node_s3::client::{ProbeResult, ProbeVerdict};
 use node_session::{
     create::{new_cluster::NewCluster, tokens::TokenSettings},
     error::CliError,
@@ -32,6 +33,7 @@ use super::{
     DemoArgs,
     compare::{ComparedPaths, compare},
     loss::{KillTrigger, KilledOrchestrator, WatchedStorages, kill_when_triggered},
+    prune::prune_first_snapshot,
     report::{DemoBackup, DemoResults},
     sample,
     stage::DemoCluster,
@@ -39,6 +41,7 @@ use super::{
 
 /// The domain of the demo's clients.
 pub const DOMAIN: &str = "demo";
+/// The number of steps without the prune.
 const STEPS: u32 = 8;
 /// Slightly more than the age at which a backup considers a modified file stable.
 const SETTLE_TIME: Duration = Duration::from_millis(2200);
@@ -51,11 +54,13 @@ pub async fn run_steps(
     output: CommandOutput,
     stage: &mut DemoCluster,
 ) -> Result<DemoResults, CliError> {
+    let is_trial = stage.external_storage().is_some();
+    let steps = STEPS + u32::from(is_trial);
     let mut number = 0;
     let mut step = |text: &str| {
         number += 1;
         if !output.is_json() {
-            print_line(&format!("[{number}/{STEPS}] {text}"));
+            print_line(&format!("[{number}/{steps}] {text}"));
         }
     };
     let user_source = args.dir.as_deref().map(|dir| source_directory(dir, stage)).transpose()?;
@@ -76,7 +81,7 @@ pub async fn run_steps(
         }
     });
     let new_token = TokenSettings { domain: DOMAIN, uses: 1, lifetime: TOKEN_LIFETIME, tags: &[], name: "demo" };
-    let token = set_up_cluster(stage, async |session| Ok(new_token.create(session).await?.0)).await?;
+    let token = set_up_cluster(stage, output, async |session| Ok(new_token.create(session).await?.0)).await?;
     let sources: Vec<PathBuf> = user_source.iter().cloned().chain([sample_dir.clone()]).collect();
 
     step("enrolling a client with a single-use token");
@@ -97,6 +102,12 @@ pub async fn run_steps(
         .map_err(|error| CliError::file("change", &sample_dir, &error))?;
     let began = player.env.clock.now();
     let second = player.backup(&mut client, &sources, "after a change").await?;
+
+    let mut pruned = None;
+    if is_trial {
+        step("forgetting the first backup, and pruning");
+        pruned = Some(Box::pin(prune_first_snapshot(&stage.path("home"), client.enrollment().client, output)).await?);
+    }
 
     step("restoring everything, and comparing every byte and attribute");
     let target = stage.path("restored");
@@ -135,6 +146,8 @@ pub async fn run_steps(
         token_refusal,
         verified,
         bytes_via_orchestrators,
+        storage_findings: stage.storage_findings().to_vec(),
+        pruned,
     })
 }
 
@@ -161,6 +174,7 @@ fn restored_path(target: &Path, source: &Path) -> PathBuf {
 /// Creates the cluster with its storage and its domain, and then runs `then` as its operator.
 pub async fn set_up_cluster<T>(
     stage: &mut DemoCluster,
+    output: CommandOutput,
     then: impl AsyncFnOnce(&OperatorSession) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
     let candidates = stage.start_orchestrators().await?;
@@ -172,8 +186,12 @@ pub async fn set_up_cluster<T>(
     new_cluster.create(&home).await?;
     let session = OperatorSession::open(&home).await?;
     let result = async {
-        NewStorage::new(access.storage, access.credential).add(&session).await?;
-        stage.mark_stored();
+        let added = NewStorage::new(access.storage, access.credential).add(&session).await?;
+        stage.mark_stored(added.findings);
+        for finding in stage.storage_findings().iter().filter(|finding| finding.verdict > ProbeVerdict::Good) {
+            let ProbeResult { check, verdict, observation, consequence } = finding;
+            output.note(&format!("  {check} ({verdict}): {observation} {consequence}"));
+        }
         session.create_domain(DOMAIN, "demo", Trust::Trusting, Cipher::Aes256Gcm).await?;
         then(&session).await
     }

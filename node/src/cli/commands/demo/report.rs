@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use node_host::human;
-use node_session::error::ErrorCode;
+use node_s3::client::{ProbeResult, ProbeVerdict, UNSIGNED_HEADERS_CHECK};
+use node_session::{error::ErrorCode, storage::probe::ProbeResultJson};
 use protocol::format::manifest::BackupStats;
 use repo::{FileProblems, RestoreOutcome, VerifyReport};
 use schemars::JsonSchema;
@@ -12,6 +13,7 @@ use serde::Serialize;
 use super::{
     compare::{PathFindings, RestoreComparison},
     loss::KilledOrchestrator,
+    prune::DemoPrune,
     stage::KeptCluster,
 };
 
@@ -50,6 +52,10 @@ pub struct DemoResults {
     pub verified: VerifyReport,
     /// Bytes that the client sent to orchestrators in all of this, on the wire.
     pub bytes_via_orchestrators: u64,
+    /// The results of the probe of the user's storage.
+    pub storage_findings: Vec<ProbeResult>,
+    /// The prune, which runs only on the user's storage.
+    pub pruned: Option<DemoPrune>,
 }
 
 impl DemoResults {
@@ -61,9 +67,17 @@ impl DemoResults {
         self.first_backup.stats.bytes_stored + self.second_backup.stats.bytes_stored
     }
 
+    /// The findings that rule the storage out. The copy weakness does not: it depends on the key, and a trial is often
+    /// run with the owner's.
+    fn storage_faults(&self) -> impl Iterator<Item = &ProbeResult> {
+        let findings = self.storage_findings.iter();
+        findings.filter(|finding| finding.verdict == ProbeVerdict::Bad && finding.check != UNSIGNED_HEADERS_CHECK)
+    }
+
     /// Whether all went as it should.
     pub fn has_passed(&self) -> bool {
         self.is_identical()
+            && self.storage_faults().next().is_none()
             && self.killed.is_some()
             && self.failover.is_some()
             && self.token_refusal.is_some()
@@ -78,7 +92,7 @@ impl DemoResults {
         DemoReport {
             ok: self.has_passed(),
             code: (!self.has_passed()).then_some(ErrorCode::Internal.as_str()),
-            message: (!self.has_passed()).then_some(FAILURE_MESSAGE),
+            message: (!self.has_passed()).then(|| self.conclusion()),
             identical: self.is_identical(),
             orchestrator_killed: self.killed.is_some(),
             token_reuse_refused: self.token_refusal.is_some(),
@@ -101,6 +115,8 @@ impl DemoResults {
             excluded: self.comparison.excluded.count,
             excluded_list: paths_json(&self.comparison.excluded),
             verify_damages: self.verified.damages_count,
+            storage_checks: self.storage_findings.iter().map(ProbeResultJson::new).collect(),
+            objects_pruned: self.pruned.as_ref().and_then(|pruned| pruned.as_ref().ok()).map(|work| work.objects),
             kept,
         }
     }
@@ -138,8 +154,23 @@ impl DemoResults {
         for problem in self.restored.problems.listed.iter().take(SHOWN_MAX) {
             text.push_str(&format!("  not restored: {}: {}\n", problem.path, problem.reason));
         }
-        text.push_str(&format!("\n{}\n", if self.has_passed() { "All checks passed." } else { FAILURE_MESSAGE }));
+        text.push_str(&format!("\n{}\n", self.conclusion()));
         text
+    }
+
+    fn conclusion(&self) -> String {
+        if let Some(fault) = self.storage_faults().next() {
+            return format!("Do not use this bucket as it is. {} {}", fault.observation, fault.consequence);
+        }
+        let risks = self.storage_findings.iter().filter(|finding| finding.verdict >= ProbeVerdict::Warning);
+        let risks: Vec<&str> = risks.map(|finding| finding.check).collect();
+        if !self.has_passed() {
+            FAILURE_MESSAGE.into()
+        } else if risks.is_empty() {
+            "All checks passed.".into()
+        } else {
+            format!("Backups work on this storage, with the risks that are explained above: {}.", risks.join(", "))
+        }
     }
 
     fn check_rows(&self) -> Vec<Vec<String>> {
@@ -160,6 +191,10 @@ impl DemoResults {
             0 => format!("no damage; {} read and decrypted", human::bytes(self.verified.bytes_read)),
             count => format!("{} DAMAGED", human::count(count)),
         };
+        let pruned = self.pruned.as_ref().map(|pruned| match pruned {
+            Ok(work) => format!("{} deleted", human::counted(work.objects, "object")),
+            Err(refusal) => format!("not possible: {refusal}"),
+        });
         [
             ("orchestrator killed", lost),
             ("client failed over", went_on),
@@ -188,6 +223,7 @@ impl DemoResults {
             ("token reuse", self.token_refusal.as_ref().map_or_else(|| "NOT refused".into(), |_| "refused".into())),
         ]
         .into_iter()
+        .chain(pruned.map(|text| ("pruned", text)))
         .map(|(name, value)| vec![name.into(), value])
         .collect()
     }
@@ -198,7 +234,7 @@ impl DemoResults {
 pub struct DemoReport<'a> {
     ok: bool,
     code: Option<&'a str>,
-    message: Option<&'a str>,
+    message: Option<String>,
     identical: bool,
     orchestrator_killed: bool,
     token_reuse_refused: bool,
@@ -221,6 +257,8 @@ pub struct DemoReport<'a> {
     excluded: u64,
     excluded_list: Vec<DemoPathJson<'a>>,
     verify_damages: u64,
+    storage_checks: Vec<ProbeResultJson>,
+    objects_pruned: Option<u64>,
     #[serde(flatten)]
     kept: Option<&'a KeptCluster>,
 }

@@ -10,10 +10,11 @@ use std::{
 use actors_operator::AdoptionCandidate;
 use env::Disk as _;
 use node_host::DataDir;
+use node_s3::client::ProbeResult;
 use node_session::{
     child::{ChildNode, parse_address},
     error::CliError,
-    terminal::output::print_stderr,
+    terminal::output::CommandOutput,
 };
 use protocol::record::{Storage, StorageCredential};
 use schemars::JsonSchema;
@@ -41,8 +42,8 @@ pub struct DemoCluster {
     agents: Vec<ChildNode>,
     /// The S3 that is used instead of a storage of the demo's own.
     external_storage: Option<DemoStorage>,
-    /// Whether something was stored there.
-    has_stored: bool,
+    /// The results of its probe. None until something was stored there.
+    findings: Option<Vec<ProbeResult>>,
 }
 
 struct DemoOrchestrator {
@@ -118,7 +119,7 @@ impl DemoCluster {
             storage: None,
             agents: Vec::new(),
             external_storage: elsewhere,
-            has_stored: false,
+            findings: None,
         })
     }
 
@@ -155,9 +156,14 @@ impl DemoCluster {
         self.external_storage.as_ref().map(|access| &access.storage)
     }
 
-    /// Records that the storage needs cleaning up.
-    pub fn mark_stored(&mut self) {
-        self.has_stored = true;
+    /// Records that the storage needs cleaning up, and what its probe has found.
+    pub fn mark_stored(&mut self, findings: Vec<ProbeResult>) {
+        self.findings = self.external_storage.is_some().then_some(findings);
+    }
+
+    /// The results of the probe of the user's storage. The demo's own storage has none.
+    pub fn storage_findings(&self) -> &[ProbeResult] {
+        self.findings.as_deref().unwrap_or_default()
     }
 
     /// Starts the storage, if it is not elsewhere.
@@ -208,7 +214,7 @@ impl DemoCluster {
     }
 
     /// Stops and removes everything. With `keep`, restarts the killed orchestrator and describes the cluster instead.
-    pub async fn end(mut self, keep: bool) -> Result<Option<KeptCluster>, CliError> {
+    pub async fn end(mut self, keep: bool, output: CommandOutput) -> Result<Option<KeptCluster>, CliError> {
         if keep {
             return self.leave_running().await.map(Some);
         }
@@ -216,11 +222,11 @@ impl DemoCluster {
         for process in self.agents.iter_mut().chain(orchestrators).chain(&mut self.storage) {
             process.kill_and_wait().await;
         }
-        if self.has_stored
+        if self.findings.is_some()
             && let Some(elsewhere) = &self.external_storage
-            && let Err(trouble) = elsewhere.clear().await
         {
-            print_stderr(&format!("Note: {trouble}"));
+            let remains = elsewhere.clear().await.unwrap_or_else(|trouble| trouble.to_string());
+            output.note(&format!("Note: {remains}"));
         }
         let removed = remove_tree(&self.work_dir, self.has_created_dir);
         removed.map_err(|error| {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use data_encoding::HEXLOWER;
 use env::{Rng, Storages as _, store::StoreError};
-use node_host::OsRandom;
+use node_host::{OsRandom, human};
 use node_s3::client::{BucketAddress, S3Storages};
 use node_session::{
     error::CliError,
@@ -66,21 +66,35 @@ impl DemoStorage {
         Ok(Some(Self { storage, credential }))
     }
 
-    /// Deletes what the demo stored, as far as the credential may. The error says what stays.
-    pub async fn clear(&self) -> Result<(), CliError> {
+    /// Deletes what the demo stored, as far as the credential may. Both the sentence and the error say what stays.
+    pub async fn clear(&self) -> Result<String, CliError> {
         let storages = S3Storages::standalone()?;
+        let Storage { bucket, prefix, .. } = &self.storage;
+        let objects = format!("objects below {prefix}/ in the bucket {bucket}");
         let clear = async {
             let store = storages.store(&self.storage, &self.credential)?;
-            for (path, _) in store.list("").await? {
+            let mut bytes = 0;
+            for (path, len) in store.list("").await? {
                 store.delete(&path).await?;
+                bytes += len;
             }
-            Ok(())
+            Ok(bytes)
         };
-        clear.await.map_err(|error: StoreError| {
-            let Storage { bucket, prefix, .. } = &self.storage;
-            let stays = format!("cannot delete the demo's objects below {prefix}/ in the bucket {bucket}");
-            CliError::denied(format!("{stays}: {error}")).hint("Delete them with a credential that is allowed to.")
-        })
+        let bytes = clear.await.map_err(|error: StoreError| {
+            CliError::denied(format!("cannot delete the demo's {objects}: {error}"))
+                .hint("Delete them with a credential that is allowed to.")
+        })?;
+
+        let deleted = format!("The demo has deleted its {objects}.");
+        let keeper = match storages.keeps_versions(&self.storage, &self.credential).await {
+            Some(false) => return Ok(deleted),
+            Some(true) => "The bucket is versioned, so it keeps",
+            None => "If the bucket is versioned, it keeps",
+        };
+        Ok(format!(
+            "{deleted} {keeper} more than {} of old versions there, until a lifecycle rule or its owner removes them.",
+            human::bytes(bytes)
+        ))
     }
 }
 

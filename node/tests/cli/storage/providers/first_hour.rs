@@ -54,7 +54,7 @@ fn new_versioning_and_a_new_key_are_waited_for_and_a_failure_leaves_no_user() {
 #[test]
 #[ignore = "variation"]
 fn the_delays_of_a_bucket_and_a_key_from_elsewhere_are_not_taken_for_other_faults() {
-    let (fleet, proxy) = start(&[Quirk::NewVersioning, Quirk::UnknownKeyOnce]);
+    let (fleet, proxy) = start(&[Quirk::Versioned, Quirk::NewVersioning, Quirk::UnknownKeyOnce]);
     let add = || run(&mut add_command(&fleet, &proxy, "main", "--credentials-file"));
     add().fails(1, "denied", &["does not know this access key"]);
     add().fails(1, "invalid", &["15 minutes after versioning"]);

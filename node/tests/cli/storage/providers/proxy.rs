@@ -45,6 +45,8 @@ pub enum Quirk {
     NoTrash,
     /// AWS accepts a temporary credential. Its token here is `SESSION_TOKEN`.
     SessionToken,
+    /// The bucket says that it is versioned.
+    Versioned,
     /// AWS answers 404 for some new objects after versioning is turned on. Here it is the third read, and the sixth.
     NewVersioning,
     /// Some servers of AWS do not know a new key yet. Here they get its second request, and its fourth.
@@ -272,7 +274,7 @@ fn refusal(state: &Mutex<State>, request: &Request) -> Option<Vec<u8>> {
         Quirk::NewVersioning if is_probe_read && matches!(state.probe_reads, 3 | 6) => {
             request.error(404, "NoSuchKey", "The specified key does not exist.")
         }
-        Quirk::NewVersioning if request.target.contains("versioning") => {
+        Quirk::Versioned if request.target.contains("versioning") => {
             request.answer(200, "", "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>")
         }
         Quirk::NewKey if matches!(state.new_key_requests, Some(2 | 4)) => request.error(403, "InvalidAccessKeyId", ""),

@@ -61,7 +61,7 @@ pub async fn run(
 /// Sets up one machine at a time. All at once, they could starve the orchestrators on a busy computer.
 async fn start_fleet(stage: &mut DemoCluster, output: CommandOutput) -> Result<(), CliError> {
     output.status("[1/3] starting three orchestrators and a storage");
-    let tokens = set_up_cluster(stage, async |session| {
+    let tokens = set_up_cluster(stage, output, async |session| {
         let mut tokens = Vec::new();
         for (tag, _) in TAGS {
             let uses = MACHINES.iter().filter(|machine| machine.tag == tag).count() as u32;
