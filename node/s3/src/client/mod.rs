@@ -123,6 +123,16 @@ impl S3Storages {
         (status == 200).then(|| xml_element(&document, "Status").as_deref() == Some("Enabled"))
     }
 
+    /// Whether a bucket has no versioning, at a server where `provision` could create a protected bucket and its key.
+    #[env::boxed]
+    pub async fn can_provision_safer(&self, storage: &Storage, credential: &StorageCredential) -> bool {
+        let mut storage = storage.clone();
+        self.discover_region(&mut storage, credential).await;
+        let Ok(store) = self.s3_store(&storage, credential) else { return false };
+        self.keeps_versions(&storage, credential).await == Some(false)
+            && provision::can_create_keys(store, &storage).await
+    }
+
     /// Finds out which upload headers a storage needs, probes it with those, and notes the results in its record.
     pub async fn adapt(
         &self,

@@ -324,6 +324,10 @@ fn real_server_backs_up_prunes_and_restores() {
     let storage = format!("{endpoint}/{}/{} --credentials-file key", var("S3_BUCKET").unwrap(), unique_name(&site));
     let made = run(site.setup(&storage).arg("--json")).well();
     assert!(made["pruning"] == false && made["notes"].to_string().contains("--irreversible"), "{made}");
+    let notes = made["notes"].to_string();
+    let creates_keys = var("S3_CREATES_KEYS").is_ok();
+    assert_eq!(notes.contains("--admin-credentials-file"), creates_keys, "{notes}");
+    assert!(!creates_keys || !notes.contains("may overwrite"), "{notes}");
     let _server = site.join(&made);
     assert_eq!(run(site.setup(&storage).args(["--json", "--irreversible"])).well()["pruning"], true);
     site.use_storage("storage prune --now --irreversible", &storage);

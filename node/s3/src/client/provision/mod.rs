@@ -151,6 +151,12 @@ pub async fn run(
     Ok(Some(key))
 }
 
+/// Whether an administrator's credential could create a key at this storage's server.
+pub async fn can_create_keys(store: S3ObjectStore, storage: &Storage) -> bool {
+    let server = BucketAdmin { store };
+    iam::endpoint_for(storage).is_some() || server.find_bucket().await.is_ok_and(|(_, is_minio)| is_minio)
+}
+
 /// A server, with the administrator's credential.
 struct BucketAdmin {
     store: S3ObjectStore,

@@ -11,7 +11,7 @@ use node_admin::{
 };
 use node_host::{DataDir, SystemClock, host_name};
 use node_s3::{
-    client::{BucketAddress, PLAIN_HTTP_RISK},
+    client::{BucketAddress, PLAIN_HTTP_RISK, S3Storages},
     server::AccessFiles,
 };
 use node_session::{
@@ -45,7 +45,7 @@ use super::{
     answers::{SetupAnswers, has_cluster},
     recovery_key,
     state::{SetupStage, SetupState},
-    storage::{STORAGE_NAME, bucket_location},
+    storage::{PLAIN_BUCKET_RISK, PROVISION_OFFER, STORAGE_NAME, bucket_location},
     this_machine,
 };
 
@@ -226,8 +226,13 @@ async fn add_storage(
         }
     };
     storage.repository = state.repository.parse().map_err(|error| CliError::invalid(format!("setup.json: {error}")))?;
-    let added = Box::pin(NewStorage::new(storage, credential).add(session)).await;
-    let added = created_key.delete_on_failure(added, output).await?;
+    let added = Box::pin(NewStorage::new(storage, credential.clone()).add(session)).await;
+    let mut added = created_key.delete_on_failure(added, output).await?;
+    if state.directory.is_none() && S3Storages::standalone()?.can_provision_safer(&added.storage, &credential).await {
+        // These two findings only repeat the lack of versioning.
+        added.findings.retain(|finding| !matches!(finding.check, "overwrite" | "delete"));
+        output.note(&format!("Note: {PLAIN_BUCKET_RISK} {PROVISION_OFFER}"));
+    }
     for danger in risk_warnings(&added.findings) {
         output.note(&format!("Note: {danger}"));
     }

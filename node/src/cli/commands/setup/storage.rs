@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use env::store::StoreError;
 use node_host::{os, remote_fs};
-use node_s3::client::StorageAddress;
+use node_s3::client::{S3Storages, StorageAddress};
 use node_session::{
     command,
     error::{CliError, ErrorCode},
@@ -28,6 +28,11 @@ pub const STORAGE_NAME: &str = "main";
 /// The directory or prefix that setup stores in.
 pub const SUBDIRECTORY: &str = node_session::storage::recovery::SETUP_SUBDIRECTORY;
 pub const STORAGE_PORT: u16 = 9300;
+/// The weakness of a bucket without versioning, and the way to a better one.
+pub const PLAIN_BUCKET_RISK: &str = "This bucket has no versioning, so whoever takes over the server can destroy the \
+    backups in it, and pruning needs --irreversible.";
+pub const PROVISION_OFFER: &str = "Setup creates a protected bucket and a limited key if you give it the address of a \
+    bucket that does not exist yet, and an administrator's key with --admin-credentials-file FILE.";
 
 /// The result of the choice.
 pub enum StorageChoice {
@@ -256,8 +261,28 @@ async fn choose_bucket(
             Err(error @ StoreError::Refused { .. }) => return Err(PromptError::WrongAnswer(error.into())),
             Err(error) => return Err(reject(error.into())),
         }
+        if args.is_guided(output) && !args.irreversible {
+            confirm_plain_bucket(&storage, credential, output).await.map_err(PromptError::Fatal)?;
+        }
     }
     Ok(StorageChoice::Bucket(Box::new((storage, keys))))
+}
+
+/// Offers a protected bucket in place of a plain one, while nothing has been created yet.
+async fn confirm_plain_bucket(
+    storage: &Storage,
+    credential: &StorageCredential,
+    output: CommandOutput,
+) -> Result<(), CliError> {
+    if !S3Storages::standalone()?.can_provision_safer(storage, credential).await {
+        return Ok(());
+    }
+    output.status(&format!("{PLAIN_BUCKET_RISK} {PROVISION_OFFER}"));
+    if input::ask_until_yes_no("Continue with this bucket anyway?") {
+        Ok(())
+    } else {
+        Err(CliError::cancelled("nothing was set up").hint(PROVISION_OFFER))
+    }
 }
 
 pub fn ask_credential() -> Result<StorageCredential, CliError> {
