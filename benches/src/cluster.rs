@@ -174,5 +174,5 @@ fn start(program: &Path, work: &Path, name: &str, listen: &str) -> Result<(Node,
     let (node, [address, code]) = Node::start(program, work, name, &roles, ["listening on ", "code "])?;
     let code =
         code.parse().map_err(|error| BenchError(format!("orchestrator {name} says its code is {code}: {error}")))?;
-    Ok((node, AdoptionCandidate { name: name.into(), address, code }))
+    Ok((node, AdoptionCandidate { name: name.into(), address, public_address: None, code }))
 }

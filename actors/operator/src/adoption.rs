@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use actors_net::{AGENT, KeepAlivePace, QuicEndpoint, identity::NodeIdentity, wildcard_address_for};
+use control::network::addresses;
 use env::Env;
 use protocol::{
     crypto::{
@@ -11,11 +12,11 @@ use protocol::{
     },
     failure::{Code, Failure},
     ids::{ClusterId, PublicKey},
-    record::{Admin, Keyset, Orchestrator, Payload, Record, Version},
+    record::{Admin, Keyset, Orchestrator, Payload, Record, TunnelUrl, Version},
     wire,
 };
 
-use super::{CALL_TIMEOUT, RETRY_DELAY};
+use super::{CALL_TIMEOUT, RETRY_DELAY, check_public_address_is_free};
 
 /// The time for which an adoption is retried, long enough for a node to restart.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,8 +28,20 @@ pub struct AdoptionCandidate {
     pub name: String,
     /// The address on which it listens, as `host:port`.
     pub address: String,
+    /// Its public address. An admin outside the node's network adopts it there.
+    pub public_address: Option<TunnelUrl>,
     /// Its code, as it printed it at its start.
     pub code: AdoptionCode,
+}
+
+impl AdoptionCandidate {
+    /// The list of addresses at which an admin tries to reach it.
+    pub fn address_list(&self) -> String {
+        match &self.public_address {
+            Some(url) => format!("{url},{}", self.address),
+            None => self.address.clone(),
+        }
+    }
 }
 
 /// Creates a cluster from nodes that wait to be adopted. It fetches the keys of each, signs keyset 1 with the root key,
@@ -41,17 +54,11 @@ pub async fn init(
     admin_seed: [u8; 32],
     admin_name: &str,
 ) -> Result<Record, Failure> {
-    let addresses: Vec<String> = candidates.iter().map(|candidate| candidate.address.clone()).collect();
+    let addresses: Vec<String> = candidates.iter().map(AdoptionCandidate::address_list).collect();
     let identity = NodeIdentity::of_operator(admin_seed);
     let endpoint = QuicEndpoint::bind(env, &identity, wildcard_address_for(&addresses), false)?.for_operator();
     let outcome = async {
-        let mut orchestrators = Vec::new();
-        let mut adopted = None;
-        for candidate in candidates {
-            let (orchestrator, adopted_by) = verify_candidate(&endpoint, candidate, &root.public()).await?;
-            orchestrators.push(orchestrator);
-            adopted = adopted.or(adopted_by);
-        }
+        let (orchestrators, adopted) = verify_candidates(&endpoint, candidates, &root.public()).await?;
         let admins = vec![Admin::new(admin_name, identity.key())];
         let keyset = Keyset {
             name: name.into(),
@@ -92,6 +99,24 @@ pub(super) fn has_same_members(record: &Record, keyset: &Keyset) -> bool {
     matches!(record.payload(), Payload::Keyset(signed) if keys(signed) == keys(keyset))
 }
 
+/// Verifies the nodes of a new cluster. Returns their entries, and the keyset with which this root key has already
+/// adopted any of them.
+pub(super) async fn verify_candidates(
+    endpoint: &QuicEndpoint,
+    candidates: &[AdoptionCandidate],
+    root: &PublicKey,
+) -> Result<(Vec<Orchestrator>, Option<Record>), Failure> {
+    let mut orchestrators: Vec<Orchestrator> = Vec::new();
+    let mut adopted = None;
+    for candidate in candidates {
+        check_public_address_is_free(candidate.public_address.as_ref(), orchestrators.iter())?;
+        let (orchestrator, adopted_by) = verify_candidate(endpoint, candidate, root).await?;
+        orchestrators.push(orchestrator);
+        adopted = adopted.or(adopted_by);
+    }
+    Ok((orchestrators, adopted))
+}
+
 /// Verifies that a node has the candidate's adoption code, and returns its entry for a keyset. If this root key has
 /// already adopted the node, its keyset is returned too. Fails if the node belongs to another cluster.
 pub(super) async fn verify_candidate(
@@ -100,8 +125,9 @@ pub(super) async fn verify_candidate(
     root: &PublicKey,
 ) -> Result<(Orchestrator, Option<Record>), Failure> {
     // Dial without pinning a key, so that a wrong key is not reported as an unreachable node.
-    let dial = || endpoint.dial(&candidate.address, None, KeepAlivePace::Busy, CALL_TIMEOUT);
-    let dialed = endpoint.redial_if_dns_is_slow(&candidate.address, dial).await;
+    let address_list = candidate.address_list();
+    let dial = || endpoint.dial(&address_list, None, KeepAlivePace::Busy, CALL_TIMEOUT);
+    let dialed = endpoint.redial_if_dns_is_slow(&address_list, dial).await;
     let peer = dialed.map_err(|failure| prefix_with_address(candidate, failure))?;
     let hello = peer.call(wire::Hello { agent: AGENT.into() }, CALL_TIMEOUT).await;
     let welcome = hello.map_err(|failure| prefix_with_address(candidate, failure))?;
@@ -111,7 +137,8 @@ pub(super) async fn verify_candidate(
         return Err(Failure::denied(format!(
             "the node at {} does not have the code {}: give the code that it printed at startup. If this is that \
              code, a different machine is answering at that address",
-            candidate.address, candidate.code
+            peer.address(),
+            candidate.code
         )));
     }
     let open_if_ours = |keyset| {
@@ -129,7 +156,7 @@ pub(super) async fn verify_candidate(
             )));
         }
     };
-    let orchestrator = Orchestrator {
+    let mut orchestrator = Orchestrator {
         name: candidate.name.clone(),
         key: *peer.key(),
         sealing: welcome.card.sealing,
@@ -137,6 +164,7 @@ pub(super) async fn verify_candidate(
         address: candidate.address.clone(),
         more: Default::default(),
     };
+    orchestrator.set_public_address(candidate.public_address.as_ref());
     peer.close();
     Ok((orchestrator, adopted))
 }
@@ -151,9 +179,10 @@ pub(super) async fn adopt_one(
 ) -> Result<(), Failure> {
     let root = keyset.first_root().ok_or_else(|| Failure::internal("a keyset is not signed by a root key"))?;
     let deadline = env.clock.monotonic() + ADOPT_TIMEOUT;
+    let address_list = addresses::with_public(node);
     loop {
         let attempt = async {
-            let peer = endpoint.dial(&node.address, Some(node.key), KeepAlivePace::Busy, CALL_TIMEOUT).await?;
+            let peer = endpoint.dial(&address_list, Some(node.key), KeepAlivePace::Busy, CALL_TIMEOUT).await?;
             let session = peer.export_keying_material(wire::ADOPTION_EXPORTER)?;
             let proof = code.prove(AdoptionSide::Operator(*keyset.hash()), &session, peer.key());
             let adopt = wire::Adopt { keyset: keyset.signed().clone(), root, proof };

@@ -57,6 +57,7 @@ use protocol::{
     time::UnixMillis,
     wire::{self, Call},
 };
+pub use public_address::check_public_address_is_free;
 pub use rebuild::{
     OtherLocation, RebuildExclusions, RebuiltCluster, RecoveredCluster, find_surviving_orchestrator, is_local_endpoint,
 };

@@ -5,10 +5,31 @@ use protocol::{
     crypto::sign::Signer,
     failure::Failure,
     ids::PublicKey,
-    record::{Payload, Storage, TunnelUrl},
+    record::{Orchestrator, Payload, Storage, TunnelUrl},
 };
 
 use super::{CALL_TIMEOUT, ClusterRoster, Operator};
+
+/// Refuses a public address that one of the `others` has. Each connection expects the key of one orchestrator, so a
+/// load balancer cannot stand for several.
+pub fn check_public_address_is_free<'a>(
+    address: Option<&TunnelUrl>,
+    mut others: impl Iterator<Item = &'a Orchestrator>,
+) -> Result<(), Failure> {
+    let Some(address) = address else { return Ok(()) };
+    let is_same = |other: TunnelUrl| {
+        other.authority.eq_ignore_ascii_case(&address.authority)
+            && other.path.trim_end_matches('/') == address.path.trim_end_matches('/')
+    };
+    match others.find(|other| other.public_address().is_some_and(is_same)) {
+        Some(owner) => Err(Failure::invalid(format!(
+            "{address} is the public address of the orchestrator {:?}, and two cannot share one: give each a port or \
+             a path of its own",
+            owner.name
+        ))),
+        None => Ok(()),
+    }
+}
 
 impl Operator {
     /// Signs a keyset in which the orchestrator with this key has this public address, or none.

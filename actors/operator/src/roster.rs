@@ -23,6 +23,7 @@ use protocol::{
 use super::{
     AdoptionCandidate, CALL_TIMEOUT, Operator, RETRY_DELAY,
     adoption::{adopt_one, verify_candidate},
+    check_public_address_is_free,
 };
 
 /// The time for a change to take effect, including a new node's download of the log.
@@ -186,7 +187,7 @@ impl Operator {
         root: &Signer,
     ) -> Result<RosterChange, Failure> {
         let roster = self.roster().await?;
-        let (newcomer, _) = verify_candidate(&self.endpoint, candidate, &self.trust().root).await?;
+        let (mut newcomer, _) = verify_candidate(&self.endpoint, candidate, &self.trust().root).await?;
         let existing = roster.keyset.orchestrators.iter().find(|node| node.key == newcomer.key);
         let (record, node, replaced) = match existing {
             // An earlier attempt came this far.
@@ -200,6 +201,9 @@ impl Operator {
                 self.check_cluster_version(&roster, &newcomer).await?;
                 if let Some(leaving) = &replaced {
                     roster.check_removal(leaving, true)?;
+                    // Machines outside would otherwise lose this orchestrator without notice.
+                    let public_address = newcomer.public_address().or_else(|| leaving.public_address());
+                    newcomer.set_public_address(public_address.as_ref());
                 } else {
                     check_majority(&roster)?;
                 }
@@ -440,7 +444,7 @@ fn check_new_orchestrator(
              replace that orchestrator with the new node"
         )));
     }
-    Ok(())
+    check_public_address_is_free(newcomer.public_address().as_ref(), remaining.into_iter())
 }
 
 fn check_majority(roster: &ClusterRoster) -> Result<(), Failure> {

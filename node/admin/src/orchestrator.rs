@@ -52,8 +52,8 @@ pub async fn run(command: OrchestratorCommand, output: CommandOutput) -> Result<
 /// directory, which prints its code. This command signs a new keyset with the root key and sends it to the node. The node then receives the
 /// encrypted storage credentials and the ledger from the other orchestrators, and starts to vote.
 ///
-/// With --replace, the node replaces another orchestrator in one step; without --yes that only shows a preview. If the
-/// command is interrupted, run it again to resume.
+/// With --replace, the node replaces another orchestrator in one step, and takes over its public address; without --yes
+/// that only shows a preview. If the command is interrupted, run it again to resume.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<PreviewJson<OrchestratorAddReport<'_>>>("\
 Examples:
@@ -61,7 +61,7 @@ Examples:
   nuthatch orchestrator add three=10.0.0.9:7300#nn4t-yq6s-2bga-5ejz \\
     --replace three --yes"))]
 pub struct OrchestratorAddArgs {
-    /// The new node, with the code that it printed at startup.
+    /// The new node, with the code that it printed at startup. Write HOST:PORT,URL to give it a public address.
     #[arg(value_name = "[NAME=]HOST:PORT#CODE", value_parser = value_parsers::candidate)]
     candidate: AdoptionCandidate,
     /// The orchestrator that the new node replaces.
@@ -140,6 +140,15 @@ async fn add(session: &OperatorSession, args: &OrchestratorAddArgs, output: Comm
         }
         None => format!("Added {name}. {}", cluster_size_text(voters)),
     });
+    if let Some(address) = node.public_address()
+        && let Err(failure) = session.operator.test_tunnel(node.key, &address).await
+    {
+        output.note(&format!(
+            "Warning: {name} did not answer at its public address {address} ({}). Check that this address leads to \
+             the new node's `tcp_listen`.",
+            text::escape_controls(&failure.message)
+        ));
+    }
     if voters == 2 {
         output.note_verbatim(&format!(
             "Note: With two orchestrators, backups stop while either is down. Add a third: run {} on another machine, \

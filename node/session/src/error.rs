@@ -124,17 +124,24 @@ pub struct CliError {
     pub causes: Vec<String>,
     /// Advice on the next step, if the message has none.
     pub hint: Option<String>,
+    /// Whether the item to create exists already. The released code for that is `invalid`, so JSON has a key for it.
+    pub exists: bool,
 }
 
 impl CliError {
     /// An error with this code.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), causes: Vec::new(), hint: None }
+        Self { code, message: message.into(), causes: Vec::new(), hint: None, exists: false }
     }
 
     /// The request is invalid.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Invalid, message)
+    }
+
+    /// The item to create exists already.
+    pub fn exists(message: impl Into<String>) -> Self {
+        Self { exists: true, ..Self::invalid(message) }
     }
 
     /// The requested item does not exist.
@@ -227,7 +234,11 @@ impl CliError {
         } else {
             format!("{}: {}", self.message, self.causes.join(": "))
         };
-        json!({ "ok": false, "code": self.code, "message": message, "hint": self.hint })
+        let mut object = json!({ "ok": false, "code": self.code, "message": message, "hint": self.hint });
+        if self.exists {
+            object["exists"] = true.into();
+        }
+        object
     }
 }
 

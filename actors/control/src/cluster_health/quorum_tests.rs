@@ -168,3 +168,16 @@ fn host_with_two_of_three_orchestrators_is_a_single_point_of_failure() {
     let found = redundancy::single_points(&roster.view(), &[]);
     assert_eq!(found, [redundancy::SinglePointOfFailure::Orchestrators { host: "10.0.0.1".into(), count: 2 }]);
 }
+
+#[test]
+fn an_ingress_is_not_taken_for_the_machine_of_the_orchestrators_behind_it() {
+    let mut roster = well();
+    for (node, _) in &mut roster.nodes {
+        node.address = format!("wss://ingress:443/{}", node.name);
+    }
+    assert_eq!(redundancy::single_points(&roster.view(), &[]), []);
+
+    roster.keyset.orchestrators[1].address = "10.0.0.1:7301".into();
+    let found = redundancy::single_points(&roster.view(), &[]);
+    assert_eq!(found, [redundancy::SinglePointOfFailure::Orchestrators { host: "10.0.0.1".into(), count: 2 }]);
+}

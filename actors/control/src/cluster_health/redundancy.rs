@@ -43,7 +43,10 @@ impl fmt::Display for SinglePointOfFailure {
 pub fn single_points(view: &ClusterView<'_>, storages: &[Storage]) -> Vec<SinglePointOfFailure> {
     let mut voters_by_host: BTreeMap<&str, usize> = BTreeMap::new();
     for (node, _) in view.nodes.iter().filter(|(node, _)| view.voters.contains(&node.id())) {
-        if let Some(address) = addresses::split_list(&node.address).next() {
+        // A public address may be that of a router or an ingress, which tells nothing about the machine behind it.
+        let signed = view.keyset.orchestrators.iter().filter(|signed| signed.key == node.key);
+        let lists = [node].into_iter().chain(signed).map(|entry| entry.address.as_str());
+        if let Some(address) = lists.flat_map(addresses::split_list).find(|address| !addresses::is_public(address)) {
             *voters_by_host.entry(host_of(address)).or_default() += 1;
         }
     }

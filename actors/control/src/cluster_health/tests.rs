@@ -14,7 +14,7 @@ const YEAR: u64 = 365 * 86_400_000;
 
 pub(super) struct Roster {
     record: Record,
-    keyset: Keyset,
+    pub keyset: Keyset,
     pub nodes: Vec<(Orchestrator, Result<NodeStatus, Failure>)>,
 }
 

@@ -12,8 +12,7 @@ use protocol::{
     ids::PublicKey,
     limits,
     record::{
-        Admin, Committed, Keyset, Orchestrator, Payload, PolicyIndex, Record, SecretId, SignedRecord, Storage, Subject,
-        Version,
+        Admin, Committed, Keyset, Payload, PolicyIndex, Record, SecretId, SignedRecord, Storage, Subject, Version,
     },
     replicated::{
         cluster_version,
@@ -25,7 +24,7 @@ use protocol::{
 use super::{RebuiltCluster, RecoveredCluster};
 use crate::{
     AdoptionCandidate, CALL_TIMEOUT, ClusterRoster, Operator, RETRY_DELAY,
-    adoption::{adopt_one, has_same_members, verify_candidate},
+    adoption::{adopt_one, has_same_members, verify_candidates},
     records::split_into_batches,
 };
 
@@ -48,7 +47,7 @@ impl RecoveredCluster {
         (admin_seed, admin_name): ([u8; 32], &str),
         local_trust: &TrustAnchors,
     ) -> Result<RebuiltCluster, Failure> {
-        let addresses: Vec<String> = candidates.iter().map(|candidate| candidate.address.clone()).collect();
+        let addresses: Vec<String> = candidates.iter().map(AdoptionCandidate::address_list).collect();
         let identity = NodeIdentity::of_operator(admin_seed);
         let endpoint = QuicEndpoint::bind(env, &identity, wildcard_address_for(&addresses), false)?.for_operator();
         let keyset_number =
@@ -97,13 +96,7 @@ impl RecoveredCluster {
         (admin, admin_name): (PublicKey, &str),
         local_trust: &TrustAnchors,
     ) -> Result<u64, Failure> {
-        let mut orchestrators: Vec<Orchestrator> = Vec::new();
-        let mut adopted: Option<Record> = None;
-        for candidate in candidates {
-            let (orchestrator, adopted_by) = verify_candidate(endpoint, candidate, &local_trust.root).await?;
-            orchestrators.push(orchestrator);
-            adopted = adopted.or(adopted_by);
-        }
+        let (mut orchestrators, adopted) = verify_candidates(endpoint, candidates, &local_trust.root).await?;
         if let Some(address) = &self.public_address
             && let Some(node) = orchestrators.first_mut()
         {

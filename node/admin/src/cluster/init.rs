@@ -27,6 +27,9 @@ use serde::Serialize;
 ///
 /// Each node prints a code at startup. Give it after the `#`; the node and this command use it to authenticate each
 /// other.
+///
+/// To give a node a public address, as `cluster set-public` does, write HOST:PORT,URL. This command then needs to reach
+/// only that URL.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<ClusterInitReport<'_>>("\
 Example:

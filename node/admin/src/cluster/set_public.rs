@@ -1,6 +1,6 @@
 //! The `cluster set-public` command.
 
-use actors_operator::ClusterRoster;
+use actors_operator::{ClusterRoster, check_public_address_is_free};
 use control::network::addresses;
 use node_host::text;
 use node_s3::client::S3Storages;
@@ -22,7 +22,8 @@ use serde::Serialize;
 /// Add a public address for machines that leave the local network.
 ///
 /// Clients prefer the first address, and use the public one when only that answers. They learn it when they next
-/// connect, and new tokens contain it. The orchestrator must have `tcp_listen` in its configuration.
+/// connect, and new tokens contain it. The orchestrator must have `tcp_listen` in its configuration. Each orchestrator
+/// needs a port or a path of its own.
 ///
 /// With HOST:PORT, a built-in storage on the orchestrator's machine gets the same address, which needs `tcp_storage`
 /// too. `nuthatch setup` writes both settings. This command needs the root key.
@@ -89,6 +90,8 @@ async fn set_public_addresses(session: &OperatorSession, args: &SetPublicArgs) -
     let operator = &session.operator;
     let roster = operator.roster().await?;
     let node = choose_orchestrator(&roster, args.orchestrator.as_deref())?;
+    let others = roster.keyset.orchestrators.iter().filter(|other| other.key != node.key);
+    check_public_address_is_free(args.address.as_ref(), others)?;
     let all_storages = storages(session).await?;
     // The keyset keeps the first address of a server that has been opened or moved since.
     let mut own_addresses = vec![node.address.clone()];

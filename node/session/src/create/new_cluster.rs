@@ -47,7 +47,7 @@ impl NewCluster<'_> {
         let Payload::Keyset(keyset) = record.payload().clone() else {
             return Err(Failure::internal("the cluster's first record is not a keyset").into());
         };
-        let addresses = keyset.orchestrators.iter().map(|orchestrator| orchestrator.address.clone()).collect();
+        let addresses = keyset.orchestrators.iter().map(control::network::addresses::with_public).collect();
         let trust = TrustAnchors::new(root.public(), record.version().keyset, addresses);
         home.save_cluster(self.name, &trust)?;
         Ok((root.public(), keyset))

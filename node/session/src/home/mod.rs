@@ -40,7 +40,7 @@ use protocol::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use zeroize::{Zeroize as _, Zeroizing};
 
-use crate::command;
+use crate::{command, error::CliError};
 
 pub use self::key_file::{EncryptedKeyFile, KeyKind};
 
@@ -139,10 +139,10 @@ impl OperatorHome {
     }
 
     /// Refuses a directory that has a cluster.
-    pub fn check_vacant(&self) -> Result<(), Failure> {
+    pub fn check_vacant(&self) -> Result<(), CliError> {
         match self.read_json::<ClusterFile>(CLUSTER_FILE)? {
             None => Ok(()),
-            Some(cluster) => Err(Failure::invalid(format!(
+            Some(cluster) => Err(CliError::exists(format!(
                 "{} already holds the keys of the cluster {:?}: for another cluster, use another --home",
                 self.location(),
                 cluster.name

@@ -35,12 +35,17 @@ pub fn reason(text: &str) -> Result<String, String> {
     if text.trim().is_empty() { Ok(String::new()) } else { label(text) }
 }
 
-/// `[NAME=]HOST:PORT#CODE`.
+/// `[NAME=]HOST:PORT[,PUBLIC ADDRESS]#CODE`.
 pub fn candidate(text: &str) -> Result<AdoptionCandidate, String> {
     let (rest, code) = text.split_once('#').ok_or_else(|| format!("{text:?} lacks #CODE: {InvalidAdoptionCode}"))?;
     let code = code.parse().map_err(|error| format!("{code:?} after # is not a valid code: {error}"))?;
+    let (rest, public_address) = match rest.rsplit_once(',') {
+        // A name may have a comma too.
+        Some((before, url)) if !url.contains('=') => (before, Some(tunnel_url(url)?)),
+        _ => (rest, None),
+    };
     let (name, host) = rest.split_once('=').unwrap_or((rest, rest));
-    Ok(AdoptionCandidate { name: label(name)?, address: address(host)?, code })
+    Ok(AdoptionCandidate { name: label(name)?, address: address(host)?, public_address, code })
 }
 
 /// A public address: `HOST:PORT` or a URL.
@@ -63,6 +68,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_candidate_may_have_a_public_address() {
+        let parse = |text: &str| candidate(&format!("{text}#k7qm-2xpa-nd4e-w6zt"));
+        let unnamed = parse("a:7300,https://example.org/a").unwrap();
+        assert_eq!((&*unnamed.name, &*unnamed.address_list()), ("a:7300", "wss://example.org:443/a,a:7300"));
+        let named = parse("rack 1, top=a:7300").unwrap();
+        assert_eq!((&*named.name, named.public_address), ("rack 1, top", None));
+        assert!(parse("a=a:7300,example.org").unwrap_err().contains("URL"));
+    }
+
+    #[test]
     fn a_job_may_be_typed_with_capitals() {
         assert_eq!(job_name("Photos").unwrap().as_str(), "photos");
         assert!(job_name("Main").unwrap().is_main());
@@ -73,7 +88,7 @@ mod tests {
     fn orchestrators_are_named_in_two_ways() {
         let code = "k7qm-2xpa-nd4e-w6zt";
         let named = |text: &str| {
-            let AdoptionCandidate { name, address, code } = candidate(&format!("{text}#{code}")).unwrap();
+            let AdoptionCandidate { name, address, code, .. } = candidate(&format!("{text}#{code}")).unwrap();
             (name, address, code.to_string())
         };
         assert_eq!(named("a=host:7300"), ("a".into(), "host:7300".into(), code.into()));

@@ -22,7 +22,7 @@ impl OperatorSession {
         let all_storages = storages(self).await?;
         let storage = find_among(&all_storages, storage)?;
         if domains(self).await?.iter().any(|domain| domain.name == name) {
-            return Err(CliError::invalid(format!("the domain {name:?} already exists: choose another name")));
+            return Err(CliError::exists(format!("the domain {name:?} already exists: choose another name")));
         }
         Ok(self.operator.add_domain(name, storage, trust, &self.operator.make_secrets(cipher)).await?)
     }

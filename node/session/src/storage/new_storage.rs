@@ -244,7 +244,7 @@ fn check_consistency(findings: &[ProbeResult]) -> Result<(), CliError> {
 
 /// The error for a name that another storage has.
 pub fn name_taken(storage: &Storage) -> CliError {
-    CliError::invalid(format!("a storage named {:?} already exists", storage.name))
+    CliError::exists(format!("a storage named {:?} already exists", storage.name))
         .hint("Choose another name, or add --adopt to update its credential or address.")
 }
 

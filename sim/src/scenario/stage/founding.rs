@@ -86,7 +86,12 @@ pub async fn start_as<S>(me: &Player<S>, levels: ClusterVersions) -> anyhow::Res
 
 /// The name, address and adoption code of this orchestrator.
 pub fn candidate(number: u32) -> AdoptionCandidate {
-    AdoptionCandidate { name: format!("o{number}"), address: format!("o{number}:{PORT}"), code: code() }
+    AdoptionCandidate {
+        name: format!("o{number}"),
+        address: format!("o{number}:{PORT}"),
+        public_address: None,
+        code: code(),
+    }
 }
 
 /// The adoption code of all simulated orchestrators. The simulated attackers do not know it.

@@ -298,7 +298,7 @@ impl NewCopy {
             }
             Some((storage, location)) if self.adopt => return Ok((storage, Some(location))),
             Some(_) => {
-                return Err(CliError::invalid(format!("a copy named {name:?} already exists"))
+                return Err(CliError::exists(format!("a copy named {name:?} already exists"))
                     .hint("Choose another name, or add --adopt to update that copy or to fill it again."));
             }
             None if self.adopt => return Err(super::no_such_copy(name).hint("To add a new copy, leave out --adopt.")),

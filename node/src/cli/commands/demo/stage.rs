@@ -145,7 +145,12 @@ impl DemoCluster {
             let code = code.parse().map_err(|error| CliError::internal(format!("orchestrator {name}: {error}")))?;
             // Pin the port, so that a restart keeps the address.
             self.write(&format!("{file}.toml"), &config(&listens))?;
-            candidates.push(AdoptionCandidate { name: name.into(), address: listens.clone(), code });
+            candidates.push(AdoptionCandidate {
+                name: name.into(),
+                address: listens.clone(),
+                public_address: None,
+                code,
+            });
             self.orchestrators.push(DemoOrchestrator { process, address: parse_address(&listens)?, is_killed: false });
         }
         Ok(candidates)

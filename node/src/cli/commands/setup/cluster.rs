@@ -96,7 +96,8 @@ pub async fn configure(
         && !has_cluster(home)?
     {
         let code = adoption_code(state).await?;
-        let candidates = [AdoptionCandidate { name: host_name(), address: state.host_port(state.port), code }];
+        let candidates =
+            [AdoptionCandidate { name: host_name(), address: state.host_port(state.port), public_address: None, code }];
         NewCluster {
             name: &state.choices.name,
             candidates: &candidates,

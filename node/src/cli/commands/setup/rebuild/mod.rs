@@ -239,7 +239,7 @@ async fn check_same_cluster(args: &SetupArgs, home: &Path, output: CommandOutput
     }
     let given = plan::encrypted_key(args, &home, output).await?.trust(Vec::new())?;
     // For another root key, `check_vacant` supplies the error that the directory already has a cluster.
-    if given.root == home.admin_key_and_cluster()?.1.trust()?.root { Ok(()) } else { Ok(home.check_vacant()?) }
+    if given.root == home.admin_key_and_cluster()?.1.trust()?.root { Ok(()) } else { home.check_vacant() }
 }
 
 /// Makes the plan without creating the operator's directory, whose mere existence changes what `status` does.
@@ -354,8 +354,12 @@ async fn carry_out(
     if let [only] = &remains.keyset.1.orchestrators[..] {
         remains.public_address = only.public_address();
     }
-    let candidates =
-        [AdoptionCandidate { name: host_name(), address: address.clone(), code: cluster::adoption_code(state).await? }];
+    let candidates = [AdoptionCandidate {
+        name: host_name(),
+        address: address.clone(),
+        public_address: None,
+        code: cluster::adoption_code(state).await?,
+    }];
     Box::pin(rebuild::carry_out(env, home, &remains, &candidates, (&key.root, Some(&key)), &key.trust)).await?;
     state.stage = SetupStage::StorageAdded;
     if let Some(rebuild) = &mut state.rebuild {
