@@ -23,7 +23,8 @@ use super::summary::{self, ClientSummaryJson};
 /// machine on which nothing is scheduled, and `(job NAME)` names a job that needs attention. NEXT is the earliest run of
 /// any job. COPIED is the age of its newest snapshot in a copy of the storage. CHECKED is
 /// the age of its last passed check, with the share of the data that it read. A client is `connected` if it has a
-/// connection to any orchestrator. SYSTEM appears once a machine does not run Linux.
+/// connection to any orchestrator. SYSTEM appears once a machine does not run Linux. Only JSON lists the
+/// machines that are permanently revoked and have no snapshot left.
 ///
 /// In JSON, `sure` is `stored`, or `present` once the orchestrators have found all chunks of the newest snapshot.
 /// `snapshots_lacking` counts the snapshots that cannot be restored completely, `machines` lists the clones
@@ -68,15 +69,18 @@ pub fn list_text(clients: &[ClientStatus], now: UnixMillis) -> String {
     if clients.is_empty() {
         return format!("No machine is enrolled yet. To enroll one, start with {}.", command!("nuthatch token create"));
     }
+    // An autoscaled fleet leaves many such machines behind.
+    let is_retired = |client: &ClientStatus| client.is_permanently_revoked() && client.snapshots == 0;
+    let shown: Vec<&ClientStatus> = clients.iter().filter(|client| !is_retired(client)).collect();
     let head = ["NAME", "CLIENT", "HEALTH", "NEWEST", "CHECKED", "NEXT", "STATE", "SNAPSHOTS", "RECOVERY", "TAGS"];
     let mut rows = vec![head.map(String::from).to_vec()];
-    rows.extend(clients.iter().map(|client| client_row(client, now)));
+    rows.extend(shown.iter().map(|client| client_row(client, now)));
 
-    let has_other_systems = clients.iter().filter_map(reported_system).any(|system| system != System::Linux);
+    let has_other_systems = shown.iter().copied().filter_map(reported_system).any(|system| system != System::Linux);
     if has_other_systems {
-        insert_column(&mut rows, head.len() - 1, "SYSTEM", clients.iter().map(summary::system_name).collect());
+        insert_column(&mut rows, head.len() - 1, "SYSTEM", shown.iter().copied().map(summary::system_name).collect());
     }
-    let copied: Vec<_> = clients.iter().map(|client| summary::copied_cell(client, now)).collect();
+    let copied: Vec<_> = shown.iter().map(|client| summary::copied_cell(client, now)).collect();
     let has_copies = copied.iter().any(Option::is_some);
     if has_copies {
         insert_column(&mut rows, 4, "COPIED", copied);
@@ -84,11 +88,15 @@ pub fn list_text(clients: &[ClientStatus], now: UnixMillis) -> String {
 
     let snapshots_column = if has_copies { 8 } else { 7 };
     let table = human::columns(&rows, &[snapshots_column]);
-    let summary = protection::summary(&protection::verdict_counts(clients));
-    match clients.iter().filter(|client| client.is_permanently_revoked() && client.snapshots > 0).count() {
-        0 => format!("{table}\n{summary}"),
-        count => format!("{table}\n{summary} Revoked, but still with snapshots: {count}."),
+    let mut text = format!("{table}\n{}", protection::summary(&protection::verdict_counts(clients)));
+    let revoked_count = shown.iter().filter(|client| client.is_permanently_revoked()).count();
+    if revoked_count > 0 {
+        text += &format!(" Revoked, but still with snapshots: {revoked_count}.");
     }
+    if shown.len() < clients.len() {
+        text += &format!(" Revoked without snapshots, and listed only with --json: {}.", clients.len() - shown.len());
+    }
+    text
 }
 
 /// Inserts a column into a table whose first row has the headings. A missing cell becomes a dash.

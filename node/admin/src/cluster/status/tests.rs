@@ -49,6 +49,20 @@ fn client(health: Health) -> ClientStatus {
 }
 
 #[test]
+fn the_list_leaves_out_revoked_machines_without_snapshots() {
+    let named = |name: &str, revoked, snapshots| {
+        let mut status = ClientStatus { revoked, snapshots, ..client(Health::default()) };
+        status.enrollment.name = name.into();
+        status
+    };
+    let clients = [named("gone1", true, 0), named("left", true, 1), named("gone2", true, 0), named("new", false, 0)];
+    let text = list_text(&clients, NOW);
+    let names: Vec<&str> = text.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(names, ["NAME", "left", "new", "Clients:"]);
+    assert!(text.ends_with("with snapshots: 1. Revoked without snapshots, and listed only with --json: 2."), "{text}");
+}
+
+#[test]
 fn every_kind_is_shown_and_decides_the_verdict() {
     for kind in IssueKind::ALL {
         let issue = HealthIssue {
