@@ -47,6 +47,8 @@ struct GateState {
     removed_by: SingleWriter<Option<SignedRecord>>,
     /// The reason why this node cannot participate: its disk fails or is unsafe to vote with.
     unfit_reason: SingleWriter<Option<String>>,
+    /// Whether the gate has been open before, so that a restart is not taken for the wait for an adoption.
+    has_opened: SingleWriter<bool>,
 }
 
 /// The request handlers and the calls in progress, once the gate forwards calls.
@@ -73,6 +75,7 @@ impl RequestGate {
             open: SingleWriter::new(None),
             removed_by: SingleWriter::new(None),
             unfit_reason: SingleWriter::new(None),
+            has_opened: SingleWriter::new(false),
         });
         // The registry outlives this role, and must not keep its databases open.
         let watched = Arc::downgrade(&state);
@@ -91,6 +94,7 @@ impl RequestGate {
         let open = OpenGate { requests, cancel: watch::Sender::new(false), call_permits: calls, call_metrics };
         self.state.removed_by.write(|keyset| *keyset = None);
         self.state.unfit_reason.write(|unfit| *unfit = None);
+        self.state.has_opened.write(|has_opened| *has_opened = true);
         self.state.open.write(|slot| *slot = Some(open));
     }
 
@@ -188,9 +192,10 @@ impl GateState {
         match (&*self.unfit_reason.read(), &*self.removed_by.read()) {
             (Some(why), _) => (wire::Readiness::Unfit, why.clone()),
             (None, Some(_)) => (wire::Readiness::Removed, "it was removed from its cluster".into()),
+            (None, None) if *self.has_opened.read() => (wire::Readiness::Waiting, "it is restarting".into()),
+            // An adopted node opens its gate before it answers anybody.
             (None, None) => {
-                let why = "it is starting, or is waiting to be adopted by `nuthatch cluster init` or `nuthatch \
-                           orchestrator add`";
+                let why = "it is waiting to be adopted by `nuthatch cluster init` or `nuthatch orchestrator add`";
                 (wire::Readiness::Waiting, why.into())
             }
         }

@@ -87,6 +87,10 @@ fn every_route_needs_a_session_that_survives_restarts_until_it_is_revoked() {
     let fleet = Fleet::ready();
     init(&fleet, &["--password-file", &password_file(&fleet, PASSWORD)]).well();
     let service = Service::start(&fleet);
+    // A probe names the service by its IP address, which only the health path accepts.
+    let probe = |request: &str| send(&service.socket, request, &[("host", "10.244.0.7:8600")], "");
+    assert_eq!(probe("GET /healthz").is(200, &[]).body, "ok\n");
+    probe("GET /healthz/../sessions").is(403, &[]);
     let routes = include_str!("../../../web/src/fleet/mod.rs").split(".route(\"").skip(1);
     let routes: Vec<String> = routes.map(|rest| rest.split('"').next().unwrap().replace("{client}", "a")).collect();
     assert!(routes.len() >= 16, "{routes:?}");

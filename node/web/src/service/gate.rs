@@ -160,6 +160,10 @@ impl LoginGate {
     /// Checks the source of a request, and serves assets and logins to anyone. Any other request needs a current
     /// session, and gets the login form without one.
     async fn admit(&self, mut request: Request, next: Next) -> Result<Response, PageError> {
+        // A probe has no session, and names the service by its IP address. The answer tells it nothing else.
+        if request.uri().path() == "/healthz" {
+            return Ok("ok\n".into_response());
+        }
         self.check_source(&request)?;
         if request.uri().path().starts_with("/assets/") {
             return Ok(next.run(request).await);

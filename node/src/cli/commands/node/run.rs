@@ -12,8 +12,9 @@ use crate::{service, service::RunOptions};
 /// `listening on ADDRESS` for an orchestrator, `serving http://ADDRESS` for the built-in storage, and `client ID` for
 /// an agent. The log goes to standard error.
 ///
-/// Until it belongs to a cluster, an orchestrator also prints `code CODE`. Pass the code as HOST:PORT#CODE to `cluster
-/// init`, `orchestrator add` or `cluster rebuild`. Its last line is `key HEX`, its public key.
+/// At every start, an orchestrator also prints `code CODE`. Pass the code as HOST:PORT#CODE to `cluster init`,
+/// `orchestrator add` or `cluster rebuild`. Its last line is `key HEX`, its public key. With `metrics_listen`, the path
+/// /readyz tells a script whether the node serves a cluster, or is `waiting to be adopted`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Example:
