@@ -77,6 +77,11 @@ impl DataDir {
         Ok(contents.len())
     }
 
+    /// Writes a key file as it is, so that one which is encrypted stays so.
+    pub fn replace_verbatim(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        self.replace_using_reserve(name, bytes)
+    }
+
     /// Reserves space so that small files can be replaced on a full disk, which the machine must still report.
     pub fn keep_reserve(&self) -> io::Result<()> {
         fill_reserve(&self.open_reserve(true)?)

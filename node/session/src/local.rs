@@ -24,7 +24,10 @@ impl DataArgs {
     /// A link to the machine's agent, if this user has no client of their own and has named no data directory.
     pub fn agent(&self) -> Option<LocalLink> {
         let has_own_client = || self.path().is_ok_and(|directory| directory.join(::env::client_files::KEYS).exists());
-        let uses_agent = self.data_dir.is_none() && !has_own_client() && is_system_enrolled();
+        let uses_agent = self.data_dir.is_none()
+            && crate::keys::borrowed::file().is_none()
+            && !has_own_client()
+            && is_system_enrolled();
         uses_agent.then(|| LocalLink::new(node_host::local::dialer()))
     }
 }

@@ -15,6 +15,7 @@ use crate::{
     error::CliError,
     home,
     home::OperatorHome,
+    keys::borrowed,
     options::args::{DataArgs, HomeArgs},
     platform::{AS_ADMIN, SYSTEM_OWNER},
     real_env::{EnvSettings, RealEnv},
@@ -61,6 +62,7 @@ pub async fn client_env(path: &Path) -> Result<RealEnv, CliError> {
 /// keys.
 #[env::boxed]
 pub async fn reader_env(path: &Path) -> Result<RealEnv, CliError> {
+    borrowed::copy_into(path)?;
     if !path.is_dir() {
         return Err(CliError::not_found(format!(
             "cannot find the client's keys: there is no directory {}",
@@ -236,6 +238,7 @@ impl ClientSession {
     /// Opens the client that is enrolled in this directory.
     #[env::boxed]
     pub async fn open(path: &Path) -> Result<Self, CliError> {
+        borrowed::copy_into(path)?;
         let here = path.display();
         if !path.is_dir() {
             return Err(CliError::invalid(format!("this machine is not enrolled: there is no {here}")).hint(format!(

@@ -56,6 +56,8 @@ Environment:
                      root, ~/.local/share/nuthatch for other users)
   NUTHATCH_PASSPHRASE_FILE, NUTHATCH_PASSPHRASE_COMMAND
                      The source of the passphrase from `key change-passphrase`
+  NUTHATCH_KEYS_FILE A read-only copy of a client's file `client`, for runs
+                     that start with an empty data directory
   NUTHATCH_ACTIONS_DIR
                      The directory of hooks (default: /etc/nuthatch/actions)
   HTTPS_PROXY, NO_PROXY

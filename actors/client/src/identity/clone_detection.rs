@@ -13,7 +13,7 @@ use protocol::{
 };
 
 pub use crate::state::formats::CloneDetectionState;
-use crate::{Client, state};
+use crate::{Client, ClientProfile, state};
 
 /// Leases that a machine remembers as its own: ten years of daily backups.
 const LEASES_MAX: usize = 4096;
@@ -60,6 +60,10 @@ impl Client {
     /// which must not stop the caller's work.
     #[env::boxed]
     pub async fn record_presence(&self, host: &str) -> Clones {
+        // Each run with borrowed keys starts without a marker, so it would pass for a copy of the one before.
+        if ClientProfile::is_borrowed(&*self.env.disk) {
+            return Clones::default();
+        }
         let fresh = MarkerId(self.env.rng.array());
         let markers = CloneDetectionState::change(&self.env, |state| {
             (state.last_marker, *state.next_marker.get_or_insert(fresh))

@@ -110,6 +110,14 @@ impl SnapshotReader for Client {
         if self.is_isolated() { Clones::default() } else { self.record_presence(host).await }
     }
 
+    async fn record_verification(
+        &mut self,
+        repository: RepositoryId,
+        report: &repo::VerifyReport,
+    ) -> Result<(), Failure> {
+        if self.locations.reads_copy() { Ok(()) } else { self.record_manual_check(repository, report).await }
+    }
+
     fn is_own_snapshot(&self, snapshot: &SnapshotRecord) -> bool {
         CloneDetectionState::load(&self.env).made_snapshot(snapshot)
     }

@@ -125,6 +125,10 @@ pub trait SnapshotReader: Send + Sync {
     async fn detect_clones(&self, _host: &str) -> Clones {
         Clones::default()
     }
+    /// Records that all snapshots in a storage were found intact, if this reader is the machine's own client.
+    async fn record_verification(&mut self, _: RepositoryId, _: &VerifyReport) -> Result<(), Failure> {
+        Ok(())
+    }
     /// Whether this machine made a snapshot, as far as it remembers.
     fn is_own_snapshot(&self, _: &SnapshotRecord) -> bool {
         true

@@ -1,12 +1,19 @@
 //! The `checks` file, which holds the machine's passed checks and the positions at which the next ones continue.
 //!
-//! Invariant: only the scheduler writes the file. Losing it only makes checks read some data again.
+//! Invariant: only the holder of the scheduler's lock writes the file. Losing it only makes checks read some data again.
 
-use control::checks::CheckLog;
+use control::checks::{CheckLog, empty_scope};
 use env::Env;
-use protocol::{replicated::ShareRead, time::UnixMillis};
+use protocol::{
+    failure::Failure,
+    ids::RepositoryId,
+    replicated::{CheckScope, PassedCheck, ShareRead},
+    time::UnixMillis,
+    wire::{self, ClientStatus},
+};
+use repo::VerifyReport;
 
-use crate::state;
+use crate::{Client, ClientProfile, ConfigurationNeed, state};
 
 /// Reads the file.
 pub fn load(env: &Env) -> CheckLog {
@@ -23,4 +30,38 @@ pub(crate) async fn save(env: &Env, log: CheckLog) {
 pub(crate) fn share_read(env: &Env, started: UnixMillis) -> Option<ShareRead> {
     let passed = load(env).passed_checks().into_iter().filter(|check| check.at == started);
     passed.filter_map(|check| check.scope).find(|scope| !scope.is_copy).map(|scope| scope.share())
+}
+
+impl Client {
+    /// Records a passed `verify` as the machine's check, and reports it. It does nothing while an agent runs the checks.
+    pub(crate) async fn record_manual_check(
+        &mut self,
+        repository: RepositoryId,
+        report: &VerifyReport,
+    ) -> Result<(), Failure> {
+        let configuration = self.configure_for(ConfigurationNeed::Storage).await?;
+        let storage = configuration.storage_of(&repository)?.clone();
+        let primary = storage.primary();
+        let scope =
+            CheckScope { bytes_read: report.bytes_read, bytes_total: report.bytes, ..empty_scope(&primary, false) };
+
+        let Some(guard) = state::SCHEDULER_LOCK.try_take(&*self.env.disk)? else { return Ok(()) };
+        let mut log = load(&self.env);
+        log.sync_with_storage(&storage);
+        log.record_pass(primary.slot, PassedCheck { at: self.env.clock.now(), scope: Some(scope) });
+        let passed_checks = log.passed_checks();
+        state::CHECKS.save(&self.env, log).await?;
+        drop(guard);
+
+        // A directory with borrowed keys knows nothing of the last backup, so its own report would hide a failure.
+        if ClientProfile::is_borrowed(&*self.env.disk) {
+            let own_status = self.link.call(wire::ListClients { after: None }).await?;
+            let health = own_status.items.first().and_then(ClientStatus::health);
+            if let Some((_, last_report)) = health.and_then(|health| health.report) {
+                let report = Box::new(last_report.with_passed_checks(&passed_checks));
+                return self.link.call(wire::RecordRuns { report }).await;
+            }
+        }
+        self.send_status_report().await
+    }
 }

@@ -307,6 +307,9 @@ declare! {
     /// An empty file that is created when an active clone is first seen. From then on the clone's snapshots are not
     /// treated as this machine's, even after it has become a separate client.
     pub static SHARED: StateEntry = StateEntry { name: "shared", on_damage: Harmless };
+    /// The hash of the file that `NUTHATCH_KEYS_FILE` named, if the keys were copied from there. The directory then
+    /// stands for one of many short runs of the client.
+    pub static BORROWED_KEYS: StateEntry = StateEntry { name: "borrowed-keys", on_damage: Harmless };
     /// Disk space that is released when the disk is full.
     pub static RESERVE: StateEntry = StateEntry { name: client_files::RESERVE, on_damage: Harmless };
     /// The cache of the index and of directories.

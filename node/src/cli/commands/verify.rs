@@ -37,6 +37,8 @@ const PACKS_PRINTED_MAX: usize = 20;
 /// By default, only the structure is checked: commits, trees, indexes, the header and table of contents of every pack,
 /// and the location of every chunk. --read-data also downloads and decrypts every chunk. --sample limits that to a
 /// random set of packs, which differs each time, so that regular checks eventually cover them all.
+///
+/// On a machine without an agent, a verification of all snapshots counts as its passed check.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<VerifyCommandReport>("\
 Examples:
@@ -187,6 +189,13 @@ async fn verify(
     let seconds = (clock.monotonic() - started).as_secs_f64();
     let report = VerifyCommandReport::new(&findings, seconds, session.gaps.missing(), unopened.as_deref());
     let exit = if report.failure.is_some() { CommandExit::Failed } else { CommandExit::Success };
+    if checks_all
+        && exit == CommandExit::Success
+        && let Some(newest) = snapshots.last()
+        && let Err(failure) = reader.record_verification(newest.repository, &findings).await
+    {
+        tracing::warn!(%failure, "the passed check could not be reported to the orchestrators");
+    }
     output.result(report, || summary_text(&findings, args.read_data, seconds));
     if args.sample.is_some() {
         note_sample(&findings, output);

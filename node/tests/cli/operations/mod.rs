@@ -12,6 +12,7 @@ pub mod event_log;
 pub mod failover;
 pub mod health;
 pub mod helpdesk;
+pub mod kubernetes;
 pub mod metrics;
 pub mod orders;
 pub mod released_formats;

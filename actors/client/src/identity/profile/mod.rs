@@ -96,6 +96,23 @@ impl ClientProfile {
         )))
     }
 
+    /// Whether the keys in this directory are a disposable copy of a file that is kept elsewhere.
+    pub(crate) fn is_borrowed(disk: &dyn Disk) -> bool {
+        disk.exists(state::BORROWED_KEYS.name).unwrap_or(false)
+    }
+
+    /// Refuses a change that would be lost with this directory, and with it perhaps the only copy of new keys.
+    fn check_not_borrowed(disk: &dyn Disk) -> Result<(), Failure> {
+        if !Self::is_borrowed(disk) {
+            return Ok(());
+        }
+        Err(Failure::invalid(format!(
+            "the keys in {} are a copy of NUTHATCH_KEYS_FILE, so this change would not last: make it in the data \
+             directory that the file came from, and then replace the file",
+            disk.location()
+        )))
+    }
+
     /// Creates an unsaved profile with new keys.
     pub fn create(rng: &dyn Rng, token: TokenId, trust: &TrustAnchors) -> Self {
         Self::with_keys(MachineKeys::new(rng, trust.root), token, trust.clone())
@@ -123,6 +140,7 @@ impl ClientProfile {
 
     /// Reads, modifies and writes an enrolled client's profile under its lock.
     pub async fn change<T>(env: &Env, change: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
+        Self::check_not_borrowed(&*env.disk)?;
         let _guard = Self::lock_soon(env).await?;
         let (mut profile, ..) = Self::load_enrolled(&*env.disk)?;
         let changed = change(&mut profile)?;
@@ -164,6 +182,7 @@ impl ClientProfile {
 
     /// Sets or clears the pending keys, and saves the profile.
     pub fn save_pending_keys(&mut self, next: Option<MachineKeys>, disk: &dyn Disk) -> Result<(), Failure> {
+        Self::check_not_borrowed(disk)?;
         self.pending_keys = next;
         self.save(disk)
     }
