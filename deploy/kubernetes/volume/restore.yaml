@@ -1,0 +1,51 @@
+# Restores the newest snapshot into a new claim. For an older one, replace `latest` with its id.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data-restored
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests: { storage: 10Gi }
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: nuthatch-restore
+spec:
+  backoffLimit: 0
+  template:
+    spec:
+      restartPolicy: Never
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      # Give the user and group of the application, which will own the files.
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        seccompProfile: { type: RuntimeDefault }
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+      containers:
+        - name: nuthatch
+          image: registry.example.org/nuthatch:VERSION
+          args: [restore, "latest:/data", /data]
+          env:
+            - { name: NUTHATCH_KEYS_FILE, value: /keys/client }
+            - { name: NUTHATCH_DATA_DIR, value: /var/tmp/nuthatch }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: keys, mountPath: /keys }
+            - { name: state, mountPath: /var/tmp }
+      volumes:
+        - name: data
+          persistentVolumeClaim: { claimName: data-restored }
+        - name: keys
+          secret: { secretName: nuthatch-keys }
+        - name: state
+          emptyDir: {}
