@@ -222,10 +222,25 @@ pub trait ObjectStore: Send + Sync {
     }
 }
 
+/// The reason why this node gets no new credential from a storage's role.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RenewalFailure {
+    /// The provider's error, for a person.
+    pub cause: String,
+    /// Whether an earlier credential is still valid.
+    pub has_credential: bool,
+    /// The end of that credential, if it has one.
+    pub usable_until: Option<UnixMillis>,
+}
+
 /// Connects to storages.
 pub trait Storages: Send + Sync {
     /// Opens a storage for a client, which makes requests only with tickets.
     fn ticketed(&self, storage: &Storage) -> Result<Arc<dyn TicketedStore>, StoreError>;
     /// Opens a storage for an orchestrator, which holds the credential.
     fn store(&self, storage: &Storage, credential: &StorageCredential) -> Result<Arc<dyn ObjectStore>, StoreError>;
+    /// For a storage that is used with a role, the failure of this node to renew its credential, if that lasts.
+    fn renewal_failure(&self, _storage: &Storage) -> Option<RenewalFailure> {
+        None
+    }
 }

@@ -58,16 +58,17 @@ impl Operator {
     #[env::boxed]
     pub async fn add_copy(
         &self,
-        copy: Storage,
+        mut copy: Storage,
         credential: &StorageCredential,
         settings: LocationSettings,
     ) -> Result<Location, Failure> {
         self.require_copies().await?;
+        let recorded = self.credential_to_record(&mut copy, credential).await?;
         let (mut storage, mut location) = self.plan_copy(copy, credential, settings).await?;
         copy_checks::refuse_alias(&self.env, &storage, &location, credential).await?;
         write_marker(&self.env, &self.cluster, &location.storage, credential, ExpectedMarker::KnownOrNothing).await?;
         let id = SecretId::of_location(storage.repository, location.slot);
-        let credential = self.salted_secret(codec::encode(credential));
+        let credential = self.salted_secret(codec::encode(&recorded));
         location.storage.credential = credential.hash(&id);
         storage.set_location(location.clone())?;
         let secret = self.encrypt_for_orchestrators(id, &credential).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use protocol::{
     failure::Failure,
     ids::DomainId,
-    record::{Domain, Payload, Selector, Storage, StorageFlag, Value},
+    record::{Domain, Payload, Selector, Storage, StorageCredential, StorageFlag, Value},
     replicated::cluster_version,
     wire::{self, ClientStatus},
 };
@@ -19,6 +19,20 @@ impl Operator {
     /// Fails unless all orchestrators run 0.2.0 or later. `what` names the thing that needs them to.
     pub(super) async fn require_new_orchestrators(&self, what: &str) -> Result<(), Failure> {
         self.require_cluster_version(cluster_version::RETENTION, &format!("{what} needs nuthatch 0.2.0 or later")).await
+    }
+
+    /// The credential to record for a location that was reached with `used`. Fails if it is a role's, and an
+    /// orchestrator would take that for a key.
+    pub(super) async fn credential_to_record(
+        &self,
+        location: &mut Storage,
+        used: &StorageCredential,
+    ) -> Result<StorageCredential, Failure> {
+        let recorded = location.credential_to_record(used);
+        if recorded.is_role() {
+            self.require_cluster_version(cluster_version::BUCKET_ROLES, "a role needs nuthatch 0.8.0").await?;
+        }
+        Ok(recorded)
     }
 
     /// Fails unless the cluster has this version. `need` is the start of the error message.

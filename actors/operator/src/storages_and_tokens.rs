@@ -63,6 +63,7 @@ impl Operator {
         if storage.needs_new_orchestrators() {
             self.require_new_orchestrators("this storage").await?;
         }
+        let recorded = self.credential_to_record(&mut storage, credential).await?;
         storage.repository = write_marker(&self.env, &cluster, &storage, credential, expect).await?;
         if expect == ExpectedMarker::AnyRepository {
             self.refuse_copy(&storage).await?;
@@ -74,7 +75,7 @@ impl Operator {
             control::damage::refill::begin(&mut storage, self.env.clock.now())?;
         }
         let id = storage.credential_id();
-        let credential = self.salted_secret(codec::encode(credential));
+        let credential = self.salted_secret(codec::encode(&recorded));
         storage.credential = credential.hash(&id);
         let secret = self.encrypt_for_orchestrators(id, &credential).await?;
         self.submit_with_unique_name(vec![Payload::Storage(storage.clone()), Payload::Secret(secret)]).await?;

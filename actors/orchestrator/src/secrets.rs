@@ -14,7 +14,7 @@ use control::records::RecordSet;
 use env::{Env, ObjectStore};
 use protocol::{
     codec,
-    failure::Failure,
+    failure::{Code, Failure},
     format::keys::IndexKeys,
     ids::{DomainId, EncryptionKey, Hash, RepositoryId},
     record::{Committed, Location, Payload, Record, SecretId, Slot, StorageCredential, Subject},
@@ -116,8 +116,10 @@ impl SharedSecrets {
 
         let opened = self.decrypt_from(&records, &location.credential_id())?;
         let credential: StorageCredential = codec::decode("storage credential", opened.secret())?;
+        // Another orchestrator may have the role that this one lacks.
+        let code = if credential.is_role() { Code::Retry } else { Code::Invalid };
         let store =
-            inner.env.storages.store(storage, &credential).map_err(|error| Failure::invalid(error.to_string()))?;
+            inner.env.storages.store(storage, &credential).map_err(|error| Failure::new(code, error.to_string()))?;
         let clock = &inner.env.clock;
         let calls = lock(&inner.calls).entry(metric_labels).or_insert_with(|| CallRecorder::new(clock.clone())).clone();
         let mut store = VerifiedStore::new(Arc::new(MeasuredStore { store, calls }), storage, clock.clone());

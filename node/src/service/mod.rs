@@ -72,6 +72,7 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
     }
     let mut settings = NodeSettings::load(config)?;
     start_log(&settings)?;
+    node_s3::client::configure_roles(config, settings.bucket_roles.clone());
     if options.trial {
         // On Windows, a job object ends the trial with its parent.
         #[cfg(target_os = "linux")]

@@ -51,6 +51,8 @@ pub enum StorageFlag {
     Archive = 32,
     /// An admin has removed the storage. Records cannot be deleted, so this one stays as a tombstone.
     Removed = 64,
+    /// Each orchestrator gets its credential from a role of its own. The recorded one is `StorageCredential::role`.
+    Role = 128,
 }
 
 impl Storage {
@@ -72,6 +74,15 @@ impl Storage {
             0 => self.more.remove(Self::FLAGS),
             flags => self.more.set(Self::FLAGS, &flags),
         }
+    }
+
+    /// The credential to record for this storage, which an admin has reached with `used`. A storage with a role
+    /// records no key, and one that was reached through a role gets that flag.
+    pub fn credential_to_record(&mut self, used: &StorageCredential) -> StorageCredential {
+        if used.is_role() {
+            self.set_flag(StorageFlag::Role, true);
+        }
+        if self.has_flag(StorageFlag::Role) { StorageCredential::role() } else { used.clone() }
     }
 
     /// Whether a client of 0.1.0 cannot use it.
@@ -100,6 +111,16 @@ impl StorageCredential {
     /// A long-term credential, without a session token.
     pub fn new(access_key: impl Into<String>, secret_key: impl Into<String>) -> Self {
         Self { access_key: access_key.into(), secret_key: secret_key.into(), session_token: None }
+    }
+
+    /// The placeholder for the credential that each process gets from its own role. It holds no secret.
+    pub fn role() -> Self {
+        Self::new("(role)", "")
+    }
+
+    /// Whether this is the placeholder for a role.
+    pub fn is_role(&self) -> bool {
+        *self == Self::role()
     }
 }
 

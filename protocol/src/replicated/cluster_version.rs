@@ -78,6 +78,8 @@ pub const ACCESS_AUDIT: u8 = 11;
 pub const RELISTING: u8 = 12;
 /// The level from which the ledger keeps a box of each algorithm for an escrow key.
 pub const HYBRID_BOXES: u8 = 12;
+/// The level from which orchestrators can get a storage's credential from a role.
+pub const BUCKET_ROLES: u8 = 12;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

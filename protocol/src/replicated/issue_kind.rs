@@ -112,6 +112,8 @@ kinds! {
     StorageLow = "storage_low",
     /// A storage's TLS certificate will soon expire.
     Certificate = "certificate",
+    /// An orchestrator gets no new credential from the role of a storage.
+    Credential = "credential",
     /// The cluster has no storage.
     NoStorage = "no_storage",
     /// Objects in a storage are missing or damaged.

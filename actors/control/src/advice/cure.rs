@@ -310,5 +310,8 @@ fn location_options(location: Option<&Storage>) -> String {
     if location.has_flag(StorageFlag::PlainHttp) {
         options += " --allow-http";
     }
+    if location.has_flag(StorageFlag::Role) {
+        options += " --use-role";
+    }
     options + " --credentials-file FILE"
 }

@@ -72,6 +72,8 @@ pub enum OutageCause {
     OtherRepository,
     /// It refuses the credential.
     CredentialRefused,
+    /// Its role gives no credential, or is not configured.
+    NoRoleCredential,
     /// It has not answered in time.
     TimedOut,
     /// No connection to it could be opened.
@@ -85,6 +87,8 @@ pub enum OutageCause {
 /// Classifies an error that has come over the wire or from the ledger. Callers pass the result on.
 pub fn classify_outage(error: &str) -> OutageCause {
     let phrases = [
+        ("its role gives no credential", OutageCause::NoRoleCredential),
+        ("has no [[bucket_role]]", OutageCause::NoRoleCredential),
         ("its marker is missing", OutageCause::MarkerMissing),
         ("not even its marker", OutageCause::MarkerMissing),
         ("its marker names another repository", OutageCause::OtherRepository),

@@ -118,6 +118,9 @@ pub fn describe_kind(kind: IssueKind) -> IssueDescription {
             .for_user("Nothing can be backed up or restored, because the storage cannot be reached. Tell your admin."),
         IssueKind::StorageLow => row(Warning, "The storage {} will soon be full").alerted_at_once(),
         IssueKind::Certificate => row(Warning, "The TLS certificate of the storage {} expires soon").alerted_at_once(),
+        IssueKind::Credential => {
+            row(Warning, "The orchestrator {} cannot renew a storage's credential").alerted_at_once()
+        }
         IssueKind::NoStorage => row(Warning, "The cluster has no storage"),
         IssueKind::ObjectsDamaged => row(Warning, "Stored data is missing or damaged"),
         IssueKind::Archived => row(Critical, "A storage has moved data to an archive class"),

@@ -11,7 +11,10 @@ use protocol::{
 
 use super::ProblemText;
 use crate::{
-    advice::{Cure, check_storage_advice, free_space_advice, sentences::OutageCause},
+    advice::{
+        Cure, check_storage_advice, free_space_advice,
+        sentences::{OutageCause, classify_outage, with_details},
+    },
     cluster_health::space::forecast_phrase,
     damage::Rescue,
     quota::size_for_message,
@@ -77,6 +80,7 @@ pub fn unreachable(storage: &str, outage: OutageCause, error: &str, is_built_in:
             waits.error(error).step("Check that the right disk or bucket is at its address.")
         }
         OutageCause::CredentialRefused => waits.error(error).step(adopt),
+        OutageCause::NoRoleCredential => waits.error(error).step(check_role_advice("the orchestrators")),
         OutageCause::TimedOut | OutageCause::ConnectFailed | OutageCause::Other => {
             waits.error(error).step(check_storage_advice(storage, None))
         }
@@ -111,10 +115,14 @@ pub fn with_promotion(unreachable: &HealthIssue, copy: &str, as_of: &str, is_inc
 }
 
 pub fn partly_unreachable(storage: &str, orchestrators: &str, error: &str) -> HealthIssue {
+    let step = match classify_outage(error) {
+        OutageCause::NoRoleCredential => check_role_advice(orchestrators),
+        _ => format!("Check the network of {orchestrators}."),
+    };
     ProblemText::new(format!("The storage {storage} is unreachable from {orchestrators}."))
         .error(error)
         .explain("Other orchestrators reach it.")
-        .step(format!("Check the network of {orchestrators}."))
+        .step(step)
         .into_issue(IssueKind::Network)
 }
 
@@ -227,7 +235,33 @@ pub fn temporary_credential(subject: NamedLocation<'_>, location: &Storage) -> H
         .explain(subject.after_expiry())
         .explain("Nuthatch cannot renew it.")
         .step(format!("Create a permanent access key, and give it to {cure}."))
+        .otherwise("Or let the orchestrators renew it from a role: see docs/storage/roles.md.")
         .into_issue(IssueKind::Configuration)
+}
+
+/// An orchestrator gets no new credential from its role. It may still have one, which may end at `usable_until`.
+pub fn renewal_fails(
+    subject: NamedLocation<'_>,
+    error: &str,
+    has_credential: bool,
+    usable_until: Option<UnixMillis>,
+) -> HealthIssue {
+    let headline = match usable_until {
+        Some(end) => format!("The credential for the {subject} cannot be renewed, and ends at {}.", end.utc()),
+        None if has_credential => format!("The credential for the {subject} cannot be renewed."),
+        None => format!("This orchestrator has no credential for the {subject}."),
+    };
+    ProblemText::new(headline)
+        .error(error)
+        .step(check_role_advice("this orchestrator"))
+        .into_issue(IssueKind::Credential)
+}
+
+fn check_role_advice(orchestrators: &str) -> String {
+    with_details(
+        &format!("Check the [[bucket_role]] in the configuration of {orchestrators}, and its provider."),
+        "Work continues by itself when the provider is back. Only a change of the configuration needs a restart.",
+    )
 }
 
 pub fn unsigned_copy_source(storage: &Storage) -> HealthIssue {

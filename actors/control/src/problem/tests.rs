@@ -174,6 +174,8 @@ fn of_storages() -> Vec<HealthIssue> {
         storages::locks_late("far", "Some backups in far are not locked."),
         storages::certificate_ends(main, "https://s3.example.org", AT, Warning),
         storages::temporary_credential(main, &storage("main")),
+        storages::renewal_fails(main, "no answer from https://sts.example.org", true, Some(AT)),
+        storages::renewal_fails(main, "no answer from https://sts.example.org", false, None),
         storages::unsigned_copy_source(&storage("main")),
         storages::shared_name(
             "2 domains are called \"home\" (0f3a, 77c0). Commands need the id in place of that name.",

@@ -349,10 +349,14 @@ impl RecoveredCluster {
     ) -> Option<Arc<dyn ObjectStore>> {
         let secret = recorded.credential_id();
         let lost_secret = self.secrets.get(&secret).cloned();
-        self.has_same_credential = lost_secret.as_ref().is_some_and(|lost| lost.secret() == codec::encode(credential));
+        self.has_same_credential = !credential.is_role()
+            && lost_secret.as_ref().is_some_and(|lost| lost.secret() == codec::encode(credential));
         let lost_credential =
             lost_secret.and_then(|lost| codec::decode::<StorageCredential>("storage credential", lost.secret()).ok());
-        let committed = |credential| Committed::new(env.rng.array(), codec::encode(credential));
+        // A storage that stays where it was keeps its role, and the operator's own key is not stored.
+        let committed = |mut location: Storage, used: &StorageCredential| {
+            Committed::new(env.rng.array(), codec::encode(&location.credential_to_record(used)))
+        };
         if !location::is_directory(given) {
             self.storage_with_new_ca = location::with_new_ca(env, recorded, given, credential).await;
         }
@@ -361,7 +365,7 @@ impl RecoveredCluster {
             let credentials: Vec<&StorageCredential> = [credential].into_iter().chain(&lost_credential).collect();
             match location::probe_recorded(env, recorded, given, &credentials, !self.is_unmarked).await {
                 RecordedLocation::StillWorks(store, credential) => {
-                    self.secrets.insert(secret, committed(&credential));
+                    self.secrets.insert(secret, committed(recorded.clone(), &credential));
                     return Some(store);
                 }
                 RecordedLocation::UnreachableFromHere => {}
@@ -370,13 +374,15 @@ impl RecoveredCluster {
                     let name = recorded.name.clone();
                     let mut moved = Storage { repository, name, more: recorded.more.clone(), ..given.clone() };
                     moved.set_flag(StorageFlag::PlainHttp, given.has_flag(StorageFlag::PlainHttp));
+                    moved.set_flag(StorageFlag::Role, credential.is_role());
                     self.moved_storage = Some(moved);
                     self.storage_with_new_ca = None;
                 }
             }
         }
         // The operator's credential replaces that of the lost orchestrators.
-        self.secrets.insert(secret, committed(credential));
+        let location = self.moved_storage.as_ref().unwrap_or(recorded).clone();
+        self.secrets.insert(secret, committed(location, credential));
         None
     }
 

@@ -12,7 +12,8 @@ use protocol::{
     ids::PublicKey,
     limits,
     record::{
-        Admin, Committed, Keyset, Payload, PolicyIndex, Record, SecretId, SignedRecord, Storage, Subject, Version,
+        Admin, Committed, Keyset, Payload, PolicyIndex, Record, SecretId, SignedRecord, Storage, StorageCredential,
+        StorageFlag, Subject, Version,
     },
     replicated::{
         cluster_version,
@@ -182,6 +183,7 @@ impl RecoveredCluster {
         let id = storage.credential_id();
         if let Some(secret) = self.secrets.get(&id) {
             storage.credential = secret.hash(&id);
+            storage.set_flag(StorageFlag::Role, secret.secret() == codec::encode(&StorageCredential::role()));
             payloads.push(Payload::Secret(operator.encrypt_for_orchestrators(id, secret).await?));
         }
         payloads.push(Payload::Storage(storage));

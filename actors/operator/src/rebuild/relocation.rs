@@ -7,7 +7,7 @@ use env::Env;
 use protocol::{
     codec,
     failure::Failure,
-    record::{Committed, Location, Payload, Person, Storage, StorageCredential},
+    record::{Committed, Location, Payload, Person, Storage, StorageCredential, StorageFlag},
 };
 
 use super::{RecoveredCluster, location};
@@ -47,6 +47,7 @@ impl RecoveredCluster {
             // The operator's credential has replaced the lost one, and the record must name it.
             if let Some(secret) = self.secrets.get(&copy.credential_id()) {
                 copy.storage.credential = secret.hash(&copy.credential_id());
+                copy.storage.set_flag(StorageFlag::Role, secret.secret() == codec::encode(&StorageCredential::role()));
             }
             storage.set_location(copy)?;
         }

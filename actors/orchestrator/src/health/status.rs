@@ -200,6 +200,7 @@ fn own_issues(context: &Context, storages: &[wire::StorageHealth], has_cluster_t
         }
     }
 
+    all_issues.extend(storages::renewal_issues(context));
     all_issues.extend(delivery_issues(context));
     all_issues
 }

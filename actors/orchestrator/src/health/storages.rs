@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use control::{
     cluster_health::{LocationFindings, describe_storages, space::SpaceReading},
     health::{StorageAvailability, storage_access::LocationAccess},
+    problem::storages::{NamedLocation, renewal_fails},
 };
 use env::ObjectStore as _;
 use futures_util::{StreamExt as _, stream};
@@ -13,7 +14,7 @@ use protocol::{
     failure::Failure,
     format::ledger::HEADS_PREFIX,
     ids::RepositoryId,
-    record::Slot,
+    record::{Slot, Storage, StorageFlag},
     replicated::{HealthIssue, IssueKind},
     time::UnixMillis,
     wire::{StorageCopies, StorageHealth, Unreachable},
@@ -275,6 +276,24 @@ fn access_issues(
         is_credential_temporary: store.is_credential_temporary,
     };
     Some(access.issues(now))
+}
+
+/// The issues of the locations for which this orchestrator gets no new credential from its role.
+pub(super) fn renewal_issues(context: &Context) -> Vec<HealthIssue> {
+    let storages: Vec<Storage> = context.records.set().read().storages().cloned().collect();
+    let mut issues = Vec::new();
+    for storage in &storages {
+        for location in storage.locations().iter().filter(|location| location.storage.has_flag(StorageFlag::Role)) {
+            let Some(failure) = context.env.storages.renewal_failure(&location.storage) else { continue };
+            let subject = if location.slot == storage.primary().slot {
+                NamedLocation::Primary(&storage.name)
+            } else {
+                NamedLocation::Copy(&location.storage.name)
+            };
+            issues.push(renewal_fails(subject, &failure.cause, failure.has_credential, failure.usable_until));
+        }
+    }
+    issues
 }
 
 /// Adds to each storage whether one machine serves it, which copies answer, and which could replace the primary.

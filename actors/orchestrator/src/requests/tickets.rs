@@ -1,7 +1,7 @@
 //! Handlers that issue tickets, each of which authorizes one storage request.
 
 use control::{CallerRole, access::tickets};
-use env::ObjectStore as _;
+use env::{ObjectStore as _, store::StoreError};
 use protocol::{failure::Failure, record::Slot, wire};
 
 use crate::{
@@ -25,9 +25,7 @@ pub async fn mint_puts(
     let now = context.env.clock.now();
     context.log.check_clock()?;
     let mint = |object: &wire::PutRequest| {
-        store
-            .mint_put(&object.key.to_string(), object.len, &object.key.name.hash, now)
-            .map_err(|error| Failure::invalid(error.to_string()))
+        store.mint_put(&object.key.to_string(), object.len, &object.key.name.hash, now).map_err(mint_failure)
     };
     call.objects.iter().map(mint).collect()
 }
@@ -46,8 +44,14 @@ pub async fn mint_gets(
     check_or_catch_up(context, || may_get(&context.log.ledger().read(), &client, call)).await?;
     let store = context.secrets.location_store(&call.repository, slot)?;
     let now = context.env.clock.now();
-    let mint = |key: &protocol::names::ObjectKey| {
-        store.mint_get(&key.to_string(), now).map_err(|error| Failure::invalid(error.to_string()))
-    };
+    let mint = |key: &protocol::names::ObjectKey| store.mint_get(&key.to_string(), now).map_err(mint_failure);
     call.objects.iter().map(mint).collect()
+}
+
+/// A role may have no credential for a while, and another orchestrator may have one.
+fn mint_failure(error: StoreError) -> Failure {
+    match error {
+        StoreError::Unclear { .. } => Failure::retry(error.to_string()),
+        _ => Failure::invalid(error.to_string()),
+    }
 }

@@ -9,7 +9,7 @@ use node_session::{
     session::OperatorSession,
     storage::{
         AddedStorage, NewStorage,
-        args::{ProvisionArgs, StorageLocationArgs},
+        args::{ProvisionArgs, StorageLocationArgs, UseRoleArgs},
         location,
         location::StorageKeys,
         name_taken,
@@ -30,7 +30,7 @@ use crate::erase::{erased_files_warning, relisting_notes};
 /// Add an S3 bucket, or a prefix in one, as a storage.
 ///
 /// The storage and its credential are tested first, as by `nuthatch storage check`. The credential is then encrypted to
-/// the orchestrators' keys and sent to them.
+/// the orchestrators' keys and sent to them, unless they use a role.
 ///
 /// The credential must allow put, get and list. Pruning also needs permission to delete, on a storage that delays
 /// deletion: a versioned bucket whose versions the credential cannot delete, or the built-in storage.
@@ -57,6 +57,8 @@ pub struct StorageAddArgs {
     location: StorageLocationArgs,
     #[command(flatten)]
     provision: ProvisionArgs,
+    #[command(flatten)]
+    role: UseRoleArgs,
     /// Do not report objects in an archive storage class as damaged.
     ///
     /// Archived objects must be thawed before a restore, and cannot be pruned, so this turns pruning off. --adopt keeps
@@ -100,7 +102,8 @@ struct StartOverPlan<'a> {
 }
 
 pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliError> {
-    let storage = location::read_storage(&args.location.endpoint, &args.location.options, &args.name)?;
+    let mut storage = location::read_storage(&args.location.endpoint, &args.location.options, &args.name)?;
+    storage.set_flag(StorageFlag::Role, args.role.use_role);
     let keys = StorageKeys::read(&args.location.options, &args.provision)?;
     if args.start_over && !confirm_start_over(&storage, args.yes, output) {
         return Ok(());

@@ -4,13 +4,15 @@
 //! signed; only an `ObjectStore` holds one, and no error text ever contains it.
 //!
 //! `location` says where a repository is, and `transport` reaches its server. `tickets` and `stores` read and write
-//! objects. `probe`, `provision`, `locks` and `versioning` test, create and protect a bucket.
+//! objects. `probe`, `provision`, `locks` and `versioning` test, create and protect a bucket. `roles` renews
+//! temporary credentials.
 
 pub(crate) mod built_in;
 mod location;
 mod locks;
 mod probe;
 mod provision;
+mod roles;
 mod stores;
 #[cfg(test)]
 mod tests;
@@ -20,7 +22,10 @@ mod versioning;
 
 use std::{fmt, sync::Arc};
 
-use ::env::{Blocking, Clock, ObjectStore, Storages, TicketedStore, store::StoreError};
+use ::env::{
+    Blocking, Clock, ObjectStore, Storages, TicketedStore,
+    store::{RenewalFailure, StoreError},
+};
 use protocol::{
     record::{Storage, StorageCredential, StorageFlag},
     time::UnixMillis,
@@ -32,6 +37,7 @@ use self::{
     stores::{
         directory_store::{self, DirectoryStore},
         object_store::S3ObjectStore,
+        signers::SignerSource,
     },
     tickets::{
         roaming,
@@ -56,6 +62,7 @@ pub use self::{
         NewKey, ReportNote,
         policy::{bucket_policy, user_policy},
     },
+    roles::{BucketRoleSettings, configure_roles},
     stores::directory_store::directory_storage,
     versioning::undelete::{UndeleteError, UndeleteStats},
 };
@@ -182,12 +189,13 @@ impl S3Storages {
     }
 
     fn s3_store(&self, storage: &Storage, credential: &StorageCredential) -> Result<S3ObjectStore, StoreError> {
-        S3ObjectStore::new(
-            Arc::new(BucketLocation::of(storage)?),
-            credential,
-            self.clock.clone(),
-            self.blocking.clone(),
-        )
+        let location = Arc::new(BucketLocation::of(storage)?);
+        let signer_source = if credential.is_role() {
+            SignerSource::of_role(roles::role_for(storage)?)
+        } else {
+            SignerSource::fixed(&location, credential)?
+        };
+        S3ObjectStore::new(location, signer_source, self.clock.clone(), self.blocking.clone())
     }
 }
 
@@ -210,6 +218,13 @@ impl Storages for S3Storages {
         match storage.endpoint.strip_prefix(directory_store::SCHEME) {
             Some(path) if self.reads_directories => Ok(Arc::new(DirectoryStore::open(path, self.blocking.clone())?)),
             _ => Ok(Arc::new(self.s3_store(storage, credential)?)),
+        }
+    }
+
+    fn renewal_failure(&self, storage: &Storage) -> Option<RenewalFailure> {
+        match roles::role_for(storage) {
+            Ok(role) => role.lasting_failure(),
+            Err(error) => Some(RenewalFailure { cause: error.to_string(), has_credential: false, usable_until: None }),
         }
     }
 }

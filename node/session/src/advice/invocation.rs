@@ -12,7 +12,7 @@ use super::sentences;
 /// The options with which a reading command chooses its source.
 const SOURCE_OPTIONS: [&str; 6] = ["kit-file", "token-file", "share-file", "orchestrator", "from-copy", "from-storage"];
 /// The options that complete `--from-storage`. They name the files of secrets, never the secrets.
-const BUCKET_OPTIONS: [&str; 11] = [
+const BUCKET_OPTIONS: [&str; 12] = [
     "bucket",
     "prefix",
     "region",
@@ -24,6 +24,7 @@ const BUCKET_OPTIONS: [&str; 11] = [
     "session-token-file",
     "credentials-file",
     "profile",
+    "role-config",
 ];
 
 /// The subject of a piece of advice.

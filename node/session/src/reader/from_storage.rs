@@ -99,6 +99,7 @@ impl FromStorageArgs {
             ("--session-token-file", file(&self.credential.session_token_file)),
             ("--credentials-file", file(&self.credential.credentials_file)),
             ("--profile", text(&self.credential.profile)),
+            ("--role-config", file(&self.credential.role_config)),
         ];
         all.into_iter().filter_map(|(option, value)| Some((option, value?))).collect()
     }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use node_host::text_file::parse_toml;
-use node_s3::server::TlsFiles;
+use node_s3::{client::BucketRoleSettings, server::TlsFiles};
 use protocol::record::is_address;
 use serde::{
     Deserialize, Deserializer,
@@ -62,6 +62,8 @@ pub struct NodeSettings {
     pub address: Option<String>,
     /// The built-in storage's settings, if the node has that role.
     pub storage: Option<StorageRole>,
+    /// The roles from which an orchestrator gets the credentials of buckets.
+    pub bucket_roles: Vec<BucketRoleSettings>,
     /// The interval at which a client polls for updates.
     pub client_refresh: Duration,
     /// Whether it follows its schedule, and orders.
@@ -122,6 +124,8 @@ struct File {
     tcp_storage: Option<SocketAddr>,
     metrics_listen: Option<SocketAddr>,
     storage: Option<StorageFile>,
+    #[serde(default)]
+    bucket_role: Vec<BucketRoleSettings>,
     #[serde(default)]
     client: ClientFile,
     #[serde(default)]
@@ -228,6 +232,7 @@ impl NodeSettings {
             check_restore_dir(restore_dir, &file.data_dir)?;
         }
         check_tcp(file.tcp_listen, file.tcp_storage, &roles)?;
+        file.bucket_role.iter().try_for_each(BucketRoleSettings::check)?;
         let upgrade = file.client.upgrade.map(|switch| switch.0);
         let is_only_client = roles == [RoleName::Client];
         if upgrade == Some(true) && !is_only_client {
@@ -237,6 +242,7 @@ impl NodeSettings {
         }
         Ok(Self {
             storage,
+            bucket_roles: file.bucket_role,
             client_upgrade: if is_only_client { upgrade } else { Some(false) },
             client_refresh,
             client_restore_dir: file.client.restore_dir,
@@ -253,6 +259,23 @@ impl NodeSettings {
             log_format: file.log.format.0,
         })
     }
+}
+
+/// Reads the `[[bucket_role]]` sections of a file, which may be a node's whole configuration.
+pub fn load_bucket_roles(path: &Path) -> Result<Vec<BucketRoleSettings>, CliError> {
+    #[derive(Deserialize)]
+    struct RolesFile {
+        #[serde(default)]
+        bucket_role: Vec<BucketRoleSettings>,
+    }
+
+    let unusable = |reason: String| CliError::invalid(format!("{} cannot be used: {reason}", path.display()));
+    let file: RolesFile = parse_toml(&read_file(path)?).map_err(unusable)?;
+    if file.bucket_role.is_empty() {
+        return Err(unusable("it has no section [[bucket_role]]".into()).hint("See docs/storage/roles.md."));
+    }
+    file.bucket_role.iter().try_for_each(BucketRoleSettings::check).map_err(unusable)?;
+    Ok(file.bucket_role)
 }
 
 fn check_roles(roles: &[RoleName]) -> Result<(), String> {
@@ -378,6 +401,7 @@ mod tests {
             "certificate_key_file",
             "access_key_file",
             "secret_key_file",
+            "provider",
             "level",
             "format",
         ];

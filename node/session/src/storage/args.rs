@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use crate::error::CliError;
+
 /// The option with which a bucket and a key are created.
 #[derive(Debug, Args)]
 pub struct ProvisionArgs {
@@ -14,6 +16,16 @@ pub struct ProvisionArgs {
     /// key that is limited to this repository is created too, which works on MinIO and AWS.
     #[arg(long, value_name = "FILE")]
     pub admin_credentials_file: Option<PathBuf>,
+}
+
+/// The option with which orchestrators use a role instead of a stored key.
+#[derive(Debug, Args)]
+pub struct UseRoleArgs {
+    /// Store no key: each orchestrator gets its credential from the `[[bucket_role]]` in its own configuration.
+    ///
+    /// Your own credential only tests the bucket. --role-config implies this option.
+    #[arg(long, conflicts_with = "admin_credentials_file")]
+    pub use_role: bool,
 }
 
 /// A storage's address and credential.
@@ -83,6 +95,12 @@ pub struct CredentialArgs {
     /// AWS_SESSION_TOKEN, or else from AWS_PROFILE and AWS_SHARED_CREDENTIALS_FILE. No metadata service is queried.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["access_key_file", "secret_key_file", "session_token_file"])]
     pub profile: Option<String>,
+    /// Get the credential from a role, and renew it, as the `[[bucket_role]]` sections of this TOML file say.
+    ///
+    /// The file can be an orchestrator's configuration. A storage or copy that is added in this way stores no key.
+    #[arg(long, value_name = "FILE")]
+    #[arg(conflicts_with_all = ["access_key_file", "secret_key_file", "session_token_file", "credentials_file", "profile"])]
+    pub role_config: Option<PathBuf>,
 }
 
 impl CredentialArgs {
@@ -92,5 +110,15 @@ impl CredentialArgs {
             .iter()
             .any(|file| file.is_some())
             || self.profile.is_some()
+            || self.role_config.is_some()
+    }
+
+    /// Refuses a role, for a command that writes the configuration of its own orchestrators.
+    pub fn refuse_role(&self) -> Result<(), CliError> {
+        if self.role_config.is_none() {
+            return Ok(());
+        }
+        Err(CliError::usage("this command configures its own orchestrators, which cannot use --role-config")
+            .hint("Give an access key. To run a cluster with a role, see docs/storage/roles.md."))
     }
 }

@@ -2,14 +2,19 @@
 
 use std::path::Path;
 
-use node_s3::client::parse_certificates;
+use node_s3::client::{configure_roles, parse_certificates};
 use protocol::record::StorageCredential;
 
 use super::{args::CredentialArgs, aws};
-use crate::{error::CliError, terminal::input};
+use crate::{error::CliError, settings::load_bucket_roles, terminal::input};
 
-/// The credential that the arguments name, or else the environment.
+/// The credential that the arguments name, or else the environment. For a role, it configures this process and
+/// returns the placeholder.
 pub fn read_credential(args: &CredentialArgs) -> Result<StorageCredential, CliError> {
+    if let Some(file) = &args.role_config {
+        configure_roles(file, load_bucket_roles(file)?);
+        return Ok(StorageCredential::role());
+    }
     let (Some(access), Some(secret)) = (&args.access_key_file, &args.secret_key_file) else {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
         return aws::find(args.credentials_file.as_deref(), args.profile.as_deref(), &variable)?.ok_or_else(|| {

@@ -26,13 +26,14 @@ use super::session::OperatorSession;
 use crate::{command, error::CliError, lookup::choose};
 
 /// The names of a storage's flags in JSON.
-const FLAG_NAMES: [(StorageFlag, &str); 6] = [
+const FLAG_NAMES: [(StorageFlag, &str); 7] = [
     (StorageFlag::NoCondition, "no_if_none_match"),
     (StorageFlag::NoAcl, "no_acl"),
     (StorageFlag::Checksum, "checksum"),
     (StorageFlag::PlainHttp, "plain_http"),
     (StorageFlag::CopiesUnsigned, "copies_unsigned"),
     (StorageFlag::Archive, "archive"),
+    (StorageFlag::Role, "role"),
 ];
 
 /// The storages of the cluster.

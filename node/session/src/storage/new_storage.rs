@@ -112,7 +112,7 @@ impl NewStorage {
         self.check_location_is_free(&all_storages, existing)?;
         self.check_copies(&all_storages, existing)?;
         let expect = self.expected_marker(session, existing).await?;
-        let findings = self.probe(session.env(), existing).await?;
+        let mut findings = self.probe(session.env(), existing).await?;
         check_consistency(&findings)?;
 
         let mut unerased = Vec::new();
@@ -124,6 +124,7 @@ impl NewStorage {
         }
         let storage = session.operator.add_storage(self.storage, &self.credential, expect).await?;
         session.operator.finish_relisting(&relistings).await?;
+        findings.extend(probe::role_findings(session, &storage).await);
         Ok(AddedStorage { storage, is_renewal: existing.is_some(), findings, unerased, relistings })
     }
 

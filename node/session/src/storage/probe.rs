@@ -1,12 +1,17 @@
 //! Probes of what a storage enforces, and their findings in JSON.
 
+use control::{problem::ProblemText, text::escape_controls};
 use env::{Env, store::StoreError};
 use node_s3::client::{ProbeResult, ProbeVerdict, S3Storages};
-use protocol::record::{Storage, StorageCredential};
+use protocol::{
+    record::{Storage, StorageCredential, StorageFlag},
+    replicated::IssueKind,
+    wire,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{command, error::CliError};
+use crate::{command, error::CliError, session::OperatorSession};
 
 /// Probes a storage with a credential.
 #[env::boxed]
@@ -20,7 +25,7 @@ pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential)
             )))
         }
         Err(error) => Err(error_at(storage, error)),
-        Ok(findings) => Ok(with_credential_finding(findings, credential)),
+        Ok(findings) => Ok(with_credential_finding(findings, storage, credential)),
     }
 }
 
@@ -33,17 +38,49 @@ pub async fn adapt(
 ) -> Result<Vec<ProbeResult>, CliError> {
     let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
     let findings = s3.adapt(storage, credential, env.rng.array()).await.map_err(|error| error_at(storage, error))?;
-    Ok(with_credential_finding(findings, credential))
+    Ok(with_credential_finding(findings, storage, credential))
 }
 
 /// Adds a warning if the credential is temporary. No probe detects that, because it works until it expires.
-fn with_credential_finding(mut findings: Vec<ProbeResult>, credential: &StorageCredential) -> Vec<ProbeResult> {
-    if credential.session_token.is_some() {
+fn with_credential_finding(
+    mut findings: Vec<ProbeResult>,
+    storage: &Storage,
+    credential: &StorageCredential,
+) -> Vec<ProbeResult> {
+    if credential.session_token.is_some() && !storage.has_flag(StorageFlag::Role) {
         findings.push(ProbeResult::warning(
             "credential",
             "The credential is temporary: it has a session token.",
-            "Nuthatch cannot renew it, and cannot use the bucket once it has expired. Use a permanent access key.",
+            "Nuthatch cannot renew it, and cannot use the bucket once it has expired. Use a permanent access key, or a role.",
         ));
+    }
+    findings
+}
+
+/// Returns a warning for each orchestrator that lacks a credential from its role, after a location with a role was added.
+#[env::boxed]
+pub async fn role_findings(session: &OperatorSession, location: &Storage) -> Vec<ProbeResult> {
+    if !location.has_flag(StorageFlag::Role) {
+        return Vec::new();
+    }
+    // The location has been added, so a failure here is left to `status`.
+    let Ok(roster) = session.operator.roster().await else { return Vec::new() };
+    // This makes each orchestrator wait for its provider's first answer.
+    session.operator.call_each_node(&roster, wire::GetDiagnostics {}).await;
+    let statuses = session.operator.call_each_node(&roster, wire::Status {}).await;
+
+    let mut findings = Vec::new();
+    for ((node, _), status) in roster.nodes.iter().zip(statuses) {
+        let issues = status.map(|status| status.health_issues()).unwrap_or_default();
+        for issue in issues.iter().filter(|issue| issue.kind == IssueKind::Credential) {
+            let problem = ProblemText::from(issue);
+            let observation = format!("{}: {}", node.name, problem.summary());
+            findings.push(ProbeResult::warning(
+                "role",
+                escape_controls(&observation),
+                &escape_controls(&problem.next_step),
+            ));
+        }
     }
     findings
 }

@@ -47,6 +47,7 @@ fn test_of_issue(kind: &IssueKind) -> Test {
             Followed(storages::advice_cures_a_full_and_an_unreachable_storage)
         }
         IssueKind::Certificate => Followed(access::advice_cures_an_expiring_certificate),
+        IssueKind::Credential => Followed(crate::storage::roles::advice_cures_a_missing_role_and_an_absent_provider),
         IssueKind::ObjectsDamaged => Followed(damage::damage_is_repaired_from_the_advised_copy_and_in_the_copy),
         IssueKind::NoStorage | IssueKind::Prune | IssueKind::CopyDamaged | IssueKind::Archived => {
             Followed(upkeep::advice_cures_a_missing_storage_a_stopped_prune_a_failed_sweep_and_archived_packs)

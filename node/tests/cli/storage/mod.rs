@@ -5,6 +5,7 @@ pub mod object_lock;
 pub mod outages;
 pub mod providers;
 pub mod removal;
+pub mod roles;
 pub mod trash;
 pub mod undelete;
 

@@ -14,7 +14,7 @@ use node_session::{
     session::OperatorSession,
     settings::is_host,
     storage::{
-        args::{BucketArgs, ProvisionArgs},
+        args::{BucketArgs, ProvisionArgs, UseRoleArgs},
         find_or_only,
         location::{self, StorageKeys},
         probe::{self, ProbeResultJson, risk_warnings},
@@ -84,6 +84,8 @@ pub struct CopyAddArgs {
     options: BucketArgs,
     #[command(flatten)]
     provision: ProvisionArgs,
+    #[command(flatten)]
+    role: UseRoleArgs,
     #[command(flatten, next_help_heading = "Disk")]
     disk: DiskArgs,
     #[command(flatten, next_help_heading = "Remote")]
@@ -91,7 +93,7 @@ pub struct CopyAddArgs {
 }
 
 /// The options that apply only to a bucket.
-const BUCKET_OPTIONS: [&str; 11] = [
+const BUCKET_OPTIONS: [&str; 13] = [
     "endpoint",
     "bucket",
     "prefix",
@@ -102,6 +104,8 @@ const BUCKET_OPTIONS: [&str; 11] = [
     "access_key_file",
     "credentials_file",
     "profile",
+    "role_config",
+    "use_role",
     "admin_credentials_file",
 ];
 
@@ -169,7 +173,8 @@ pub struct AddedCopy {
 }
 
 pub async fn run(args: CopyAddArgs, output: CommandOutput) -> Result<(), CliError> {
-    let CopyAddArgs { name, storage, endpoint, dir, remote, adopt, settings, home, options, provision, .. } = args;
+    let CopyAddArgs { name, storage, endpoint, dir, remote, adopt, settings, home, options, provision, role, .. } =
+        args;
     let home_path = home.path()?;
     let endpoint = endpoint.unwrap_or_default();
     let target = match (dir, remote) {
@@ -183,7 +188,8 @@ pub async fn run(args: CopyAddArgs, output: CommandOutput) -> Result<(), CliErro
             return Err(CliError::usage(format!("{endpoint} is a directory: give it with --dir")));
         }
         (None, None) => {
-            let copy = location::read_storage(&endpoint, &options, &name)?;
+            let mut copy = location::read_storage(&endpoint, &options, &name)?;
+            copy.set_flag(StorageFlag::Role, role.use_role);
             let keys = StorageKeys::read(&options, &provision)?;
             CopyTarget::Bucket(Box::new((copy, options, keys)))
         }
@@ -335,7 +341,7 @@ impl NewCopy {
         copy.repository = storage.repository;
         let checked = session.operator.check_copy(&copy, &credential).await;
         checked.map_err(|failure| CliError::from(failure).hint("Nothing was added."))?;
-        let findings = probe::adapt(session.env(), &mut copy, &credential).await.map_err(|error| {
+        let mut findings = probe::adapt(session.env(), &mut copy, &credential).await.map_err(|error| {
             error.hint("Check the address, and that the credential may put, get and list. Nothing was added.")
         })?;
         let loses_writes =
@@ -348,6 +354,7 @@ impl NewCopy {
         ClusterSheet::is_missing(session).await?;
         let submitted = session.operator.add_copy(copy, &credential, self.settings.apply(settings)).await;
         let location = submitted.map_err(|failure| advise_after_lost_reply(failure.into()))?;
+        findings.extend(probe::role_findings(session, &location.storage).await);
         let mut risks: Vec<String> = risk_warnings(&findings).collect();
         if location.storage.has_flag(StorageFlag::PlainHttp) {
             risks.push(PLAIN_HTTP_RISK.into());

@@ -135,7 +135,7 @@ impl<'a> StorageProbe<'a> {
     }
 
     fn ticket(&self, path: &str, body: &[u8]) -> Result<PutTicket, StoreError> {
-        self.store.signer.sign_put(path, body.len() as u64, &Sha256::of(body), self.clock.now())
+        self.store.mint_put(path, body.len() as u64, &Sha256::of(body), self.clock.now())
     }
 
     async fn write_test_object(&self, word: &str) -> Result<(String, Bytes), StoreError> {

@@ -219,7 +219,8 @@ pub async fn check_expired_ticket(probe: &StorageProbe<'_>) -> Result<ProbeResul
     let body = probe.test_body("late");
     let now = probe.clock.now();
     let issued_at = UnixMillis(now.0.saturating_sub(4 * PUT_TICKET_SECS * 1000));
-    let ticket: PutTicket = probe.store.signer.sign_put(&path, body.len() as u64, &Sha256::of(&body), issued_at)?;
+    let signers = probe.store.signers().await?;
+    let ticket: PutTicket = signers.tickets.sign_put(&path, body.len() as u64, &Sha256::of(&body), issued_at)?;
     let accepted = probe.store.try_upload(&ticket, body.clone()).await?;
     Ok(if accepted || probe.read_if_exists(&path, body.len()).await?.is_some() {
         ProbeResult::note(

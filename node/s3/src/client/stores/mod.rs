@@ -4,3 +4,4 @@ pub mod directory_store;
 pub mod listing;
 pub mod object_store;
 mod signed;
+pub mod signers;

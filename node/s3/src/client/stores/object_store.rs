@@ -28,17 +28,19 @@ use protocol::{
     ids::Sha256,
     limits::{OBJECT_BYTES_MAX, PUT_TICKET_SECS, STORE_LIST_BYTES_MAX},
     names::MARKER,
-    record::StorageCredential,
     time::UnixMillis,
     wire::{PutTicket, ReadTicket},
 };
 
-use super::listing::{ListingPage, is_archive_class, parse_page};
+use super::{
+    listing::{ListingPage, is_archive_class, parse_page},
+    signers::{SignerSource, Signers},
+};
 use crate::client::{
     built_in,
     location::{BucketLocation, invalid},
     locks,
-    tickets::{ticket_signer::TicketSigner, ticketed_store::S3TicketedStore},
+    tickets::ticketed_store::S3TicketedStore,
     transport::{
         body::{read_body, read_error_body},
         certificate_validity,
@@ -52,8 +54,6 @@ use crate::client::{
 pub(crate) const PAGE_KEYS: u32 = 1000;
 /// Pages in a row with nothing on them.
 pub(crate) const EMPTY_PAGES_MAX: u32 = 10_000;
-/// The validity of this store's own pre-signed requests. It covers the permitted clock skew.
-const OWN_REQUEST_VALIDITY: Duration = Duration::from_secs(PUT_TICKET_SECS);
 
 /// The time for which a store that retries repeats one request, and its first delay. Each delay is twice the one
 /// before.
@@ -65,9 +65,8 @@ const RETRIES_MAX: u32 = 6;
 #[derive(Clone)]
 pub struct S3ObjectStore {
     pub(crate) connection: Arc<StorageConnection>,
-    pub(crate) signer: TicketSigner,
+    signer_source: Arc<SignerSource>,
     pub(crate) ticketed: S3TicketedStore,
-    presigner: s3::Client,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) blocking: Arc<dyn Blocking>,
     /// The number of times that a request without a clear answer is repeated.
@@ -78,22 +77,24 @@ impl S3ObjectStore {
     /// Creates a store that connects on first use.
     pub fn new(
         location: Arc<BucketLocation>,
-        credential: &StorageCredential,
+        signer_source: SignerSource,
         clock: Arc<dyn Clock>,
         blocking: Arc<dyn Blocking>,
     ) -> Result<Self, StoreError> {
-        let s3 = build_presigner(&location, credential)?;
-        let connection = Arc::new(StorageConnection::new(location.clone(), clock.clone(), ORCHESTRATOR_POOL_MAX)?);
-        let signer = TicketSigner::new(location, credential)?;
+        let connection = Arc::new(StorageConnection::new(location, clock.clone(), ORCHESTRATOR_POOL_MAX)?);
         Ok(Self {
             ticketed: S3TicketedStore(connection.clone()),
             connection,
-            signer,
-            presigner: s3,
+            signer_source: Arc::new(signer_source),
             clock,
             blocking,
             retries_max: 0,
         })
+    }
+
+    /// The signers with the current credential. They are good for one request and its repetitions.
+    pub(crate) async fn signers(&self) -> Result<Arc<Signers>, StoreError> {
+        self.signer_source.ready(&self.connection.location).await
     }
 
     /// Makes the store repeat requests that get no clear answer, for a command that has no retry loop of its own.
@@ -159,7 +160,7 @@ impl S3ObjectStore {
         query: &[(&str, &str)],
         len: u64,
     ) -> Result<StorageResponse, StoreError> {
-        let url = self.presigned_url(what, &method, key, query)?;
+        let url = self.presigned_url(what, &method, key, query).await?;
         self.send(what, method, &url, len).await
     }
 
@@ -168,7 +169,7 @@ impl S3ObjectStore {
         // A bucket that demands a checksum would refuse a pre-signed upload for that reason alone.
         let mut location = BucketLocation::clone(&self.connection.location);
         location.upload_form.has_if_none_match = false;
-        let ticket = self.signer.with_location(Arc::new(location)).sign_put(
+        let ticket = self.signers().await?.tickets.with_location(Arc::new(location)).sign_put(
             path,
             body.len() as u64,
             &Sha256::of(&body),
@@ -187,18 +188,20 @@ impl S3ObjectStore {
         }
     }
 
-    fn presigned_url(
+    async fn presigned_url(
         &self,
         what: &str,
         method: &Method,
         key: &str,
         query: &[(&str, &str)],
     ) -> Result<String, StoreError> {
-        let request = self
+        let signers = self.signers().await?;
+        // The validity of an upload ticket covers the permitted clock skew.
+        let request = signers
             .presigner
             .objects()
             .presign(method.clone(), &*self.connection.location.bucket, key)
-            .expires_in(OWN_REQUEST_VALIDITY);
+            .expires_in(signers.tickets.validity(PUT_TICKET_SECS, self.clock.now()));
         let request = query.iter().fold(request, |request, (name, value)| request.query_param(*name, *value));
         Ok(request.build().map_err(|error| failure_of_s3_error(what, &error))?.url.to_string())
     }
@@ -291,31 +294,14 @@ impl S3ObjectStore {
     }
 }
 
-/// Builds the client that pre-signs requests.
-fn build_presigner(location: &BucketLocation, credential: &StorageCredential) -> Result<s3::Client, StoreError> {
-    let unusable = |error: s3::Error| failure_of_s3_error(&location.endpoint, &error);
-    let style = if location.virtual_host { s3::AddressingStyle::VirtualHosted } else { s3::AddressingStyle::Path };
-    let mut key = s3::Credentials::new(&*credential.access_key, &*credential.secret_key).map_err(unusable)?;
-    if let Some(token) = &credential.session_token {
-        key = key.with_session_token(token).map_err(unusable)?;
-    }
-    s3::Client::builder(&location.endpoint)
-        .map_err(unusable)?
-        .region(&*location.region)
-        .auth(s3::Auth::Static(key))
-        .addressing_style(style)
-        .build()
-        .map_err(unusable)
-}
-
 #[env::boxed]
 impl ObjectStore for S3ObjectStore {
     fn mint_put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
-        self.signer.sign_put(path, len, hash, now)
+        self.signer_source.current(&self.connection.location)?.tickets.sign_put(path, len, hash, now)
     }
 
     fn mint_get(&self, path: &str, now: UnixMillis) -> Result<ReadTicket, StoreError> {
-        self.signer.sign_get(path, now)
+        self.signer_source.current(&self.connection.location)?.tickets.sign_get(path, now)
     }
 
     async fn head(&self, path: &str) -> Result<u64, StoreError> {
@@ -338,12 +324,12 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn get(&self, path: &str, len_max: usize) -> Result<Bytes, StoreError> {
-        let ticket = self.signer.sign_get(path, self.clock.now())?;
+        let ticket = self.signers().await?.tickets.sign_get(path, self.clock.now())?;
         self.retry(|| self.ticketed.read(&ticket, None, len_max)).await
     }
 
     async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
-        let ticket = self.signer.sign_get(path, self.clock.now())?;
+        let ticket = self.signers().await?.tickets.sign_get(path, self.clock.now())?;
         self.retry(|| self.ticketed.read(&ticket, Some(range.clone()), OBJECT_BYTES_MAX)).await
     }
 
@@ -355,7 +341,7 @@ impl ObjectStore for S3ObjectStore {
 
     async fn put_hashed(&self, path: &str, body: Bytes, hash: &Sha256) -> Result<(), StoreError> {
         // Use a ticket, because the s3 crate's put cannot send `If-None-Match`.
-        let ticket = self.signer.sign_put(path, body.len() as u64, hash, self.clock.now())?;
+        let ticket = self.signers().await?.tickets.sign_put(path, body.len() as u64, hash, self.clock.now())?;
         let is_repeated = AtomicBool::new(false);
         let put = || async {
             match (is_repeated.swap(true, Relaxed), self.ticketed.put(&ticket, body.clone()).await) {

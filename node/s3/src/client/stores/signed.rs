@@ -20,8 +20,14 @@ impl S3ObjectStore {
         body: Bytes,
     ) -> Result<(u16, Bytes), StoreError> {
         let url = format!("{}{path}", self.connection.location.origin);
-        let mut headers =
-            self.signer.authorization_headers(service, (method.as_str(), &url), headers, &body, self.clock.now())?;
+        let signers = self.signers().await?;
+        let mut headers = signers.tickets.authorization_headers(
+            service,
+            (method.as_str(), &url),
+            headers,
+            &body,
+            self.clock.now(),
+        )?;
         // The HTTP library omits the length of an empty body, and Google then creates no bucket.
         headers.push(("content-length".into(), body.len().to_string()));
         let len = STORE_ERROR_BYTES_MAX as u64;

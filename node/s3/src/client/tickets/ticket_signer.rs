@@ -39,6 +39,8 @@ pub struct TicketSigner {
     identity: Identity,
     header_settings: SigningSettings,
     query_settings: SigningSettings,
+    /// The end of the credential, which no ticket outlives.
+    usable_until: Option<UnixMillis>,
 }
 
 impl TicketSigner {
@@ -57,8 +59,25 @@ impl TicketSigner {
         let mut in_query = in_headers.clone();
         in_query.payload_checksum_kind = PayloadChecksumKind::NoHeader;
         in_query.signature_location = SignatureLocation::QueryParams;
-        in_query.expires_in = Some(Duration::from_secs(READ_TICKET_SECS));
-        Ok(Self { location, identity: key.into(), header_settings: in_headers, query_settings: in_query })
+        Ok(Self {
+            location,
+            identity: key.into(),
+            header_settings: in_headers,
+            query_settings: in_query,
+            usable_until: None,
+        })
+    }
+
+    /// The same signer, for a credential that can be used only until this time.
+    pub fn until(self, usable_until: Option<UnixMillis>) -> Self {
+        Self { usable_until, ..self }
+    }
+
+    /// The validity of a signature that is made now: `secs_max`, or less if the credential ends earlier.
+    pub fn validity(&self, secs_max: u64, now: UnixMillis) -> Duration {
+        let left_secs = self.usable_until.map_or(secs_max, |end| end.millis_since(now) / 1000);
+        // Servers refuse a validity of zero.
+        Duration::from_secs(left_secs.clamp(1, secs_max))
     }
 
     /// A signer with the same credential for other settings.
@@ -98,18 +117,21 @@ impl TicketSigner {
             .chain(signature_headers)
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .collect();
-        Ok(PutTicket { path: request_path, len, hash: *hash, headers, expires: now.plus_secs(PUT_TICKET_SECS) })
+        let expires = now.plus_secs(self.validity(PUT_TICKET_SECS, now).as_secs());
+        Ok(PutTicket { path: request_path, len, hash: *hash, headers, expires })
     }
 
-    /// Signs a ticket that reads the object at `path` for `READ_TICKET_SECS`.
+    /// Signs a ticket that reads the object at `path` for at most `READ_TICKET_SECS`.
     pub fn sign_get(&self, path: &str, now: UnixMillis) -> Result<ReadTicket, StoreError> {
         let url = format!("{}{}", self.location.origin, self.location.request_path(&self.location.key_of(path)?));
         let own_headers = [("host", self.location.host.as_str())];
-        let signed =
-            self.sign("s3", ("GET", &url), &own_headers, SignableBody::UnsignedPayload, &self.query_settings, now)?;
+        let validity = self.validity(READ_TICKET_SECS, now);
+        let mut settings = self.query_settings.clone();
+        settings.expires_in = Some(validity);
+        let signed = self.sign("s3", ("GET", &url), &own_headers, SignableBody::UnsignedPayload, &settings, now)?;
         let mut request = Request::get(&url).body(()).map_err(|error| cannot_sign(&error))?;
         signed.apply_to_request_http1x(&mut request);
-        Ok(ReadTicket { url: request.uri().to_string(), expires: now.plus_secs(READ_TICKET_SECS) })
+        Ok(ReadTicket { url: request.uri().to_string(), expires: now.plus_secs(validity.as_secs()) })
     }
 
     /// The headers that authenticate any other request to this server, with a body.

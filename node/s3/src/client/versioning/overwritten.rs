@@ -122,8 +122,12 @@ async fn store_again(store: &S3ObjectStore, path: &str, bytes: Bytes, hash: &Sha
         let form = UploadForm { has_if_none_match: false, has_acl: false, has_checksum: checksum };
         let location =
             Arc::new(BucketLocation { upload_form: form, ..BucketLocation::clone(&store.connection.location) });
-        let ticket =
-            store.signer.with_location(location).sign_put(path, bytes.len() as u64, hash, store.clock.now())?;
+        let ticket = store.signers().await?.tickets.with_location(location).sign_put(
+            path,
+            bytes.len() as u64,
+            hash,
+            store.clock.now(),
+        )?;
         result = store.retry(|| Box::pin(store.ticketed.upload_unchecked(path, &ticket, bytes.clone(), None))).await;
         if !matches!(result, Err(StoreError::Refused { .. })) {
             break;

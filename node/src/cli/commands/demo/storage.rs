@@ -52,6 +52,7 @@ impl DemoStorage {
     /// A fresh prefix on the server of `--s3`, if that is given.
     pub async fn from_args(args: &DemoStorageArgs) -> Result<Option<Self>, CliError> {
         let Some(address) = &args.s3 else { return Ok(None) };
+        args.credential.refuse_role()?;
         let options = BucketArgs {
             bucket: args.bucket.clone(),
             prefix: String::new(),

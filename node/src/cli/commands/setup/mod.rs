@@ -203,6 +203,7 @@ struct ReadyCluster {
 
 /// Runs `setup`.
 pub async fn run(args: SetupArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    args.options.credential.refuse_role()?;
     let home = args.home.path()?;
     if args.join {
         return Box::pin(join::run(&args, &home, output)).await;

@@ -1,0 +1,70 @@
+//! Storages that are used with a role. The provider is a program that prints the built-in storage's key with an expiry.
+//!
+//! `.ci/roles` has the runs with real temporary credentials, from MinIO's STS.
+
+use jiff::{SignedDuration, Timestamp};
+use serde_json::json;
+
+use crate::{
+    cures::advice::Issue,
+    emergencies::recovery_kits,
+    support::fleet::{Fleet, Node, nuthatch, put, run},
+};
+
+/// Makes the provider give a credential that lasts for an hour.
+fn provide_credential(fleet: &Fleet) {
+    let expiration = Timestamp::now() + SignedDuration::from_hours(1);
+    let answer = json!({
+        "Version": 1,
+        "AccessKeyId": "the-access-key",
+        "SecretAccessKey": "the-secret-key",
+        "Expiration": expiration.to_string(),
+    });
+    put(&fleet.path("answer"), &answer.to_string());
+}
+
+/// Restarts the orchestrator with a role for the prefix `fleet`.
+fn configure_role(fleet: &mut Fleet) {
+    let config = fleet.path("orchestrator.toml");
+    let section = format!(
+        "[[bucket_role]]\nbucket = \"{}/bucket/fleet\"\nprovider = \"process\"\ncommand = \"cat {}\"\n",
+        fleet.storage.said[0],
+        fleet.file("answer")
+    );
+    put(&config, &(std::fs::read_to_string(&config).unwrap() + &section));
+    fleet.orchestrator.stop();
+    fleet.orchestrator = Node::start(&config, &["listening on "]);
+}
+
+#[test]
+#[ignore = "variation"]
+pub fn advice_cures_a_missing_role_and_an_absent_provider() {
+    let mut fleet = Fleet::ready();
+    fleet.enroll("laptop", &fleet.token(&[])).well();
+    recovery_kits::keep(&fleet, "laptop", "kit");
+    put(&fleet.path("source/note"), "a note");
+
+    // The record alone turns no provider on, and the admin's key is not stored.
+    let added = fleet.add_storage("main", &["--adopt", "--use-role"]).well();
+    assert!(added["warnings"].to_string().contains("has no [[bucket_role]]"), "{added}");
+    assert!(fleet.operator(&["storage", "list"]).well().to_string().contains("\"role\""));
+    Issue::of_cluster(&fleet, "credential").advice("has no [[bucket_role]]").says("Check the [[bucket_role]]");
+
+    configure_role(&mut fleet);
+    let issue = Issue::of_cluster(&fleet, "credential");
+    issue.advice("cat has failed").says("and its provider");
+    provide_credential(&fleet);
+    issue.assert_clears();
+    fleet.back_up("laptop").well();
+
+    // A command uses the role of the file that it is given, and only for that role's prefix.
+    let role_config = ["--role-config", &fleet.file("orchestrator.toml")];
+    let address = |prefix: &str| format!("{}/bucket/{prefix}", fleet.storage.said[0]);
+    let elsewhere = ["storage", "add", "other", "--endpoint", &address("other")];
+    fleet.operator(&[&elsewhere[..], &role_config].concat()).fails(1, "invalid", &["has no [[bucket_role]]"]);
+
+    let mut restore = nuthatch();
+    restore.args(["restore", "latest", &fleet.file("target"), "--json", "--kit-file", &fleet.file("kit")]);
+    run(restore.args(["--from-storage", &address("fleet")]).args(role_config)).well();
+    fleet.assert_restored("source", "target");
+}
