@@ -227,6 +227,8 @@ pub trait TargetDevice: Send {
 pub trait Handle: Any + Send + Sync {
     /// Returns the current metadata.
     fn metadata(&self) -> io::Result<Metadata>;
+    /// Has a network file system replace its cached metadata with the server's.
+    fn refresh(&self) {}
     /// Its extended attributes, sorted by name; none where the file system has none.
     /// `FileTooLarge` if they are more than `limits::XATTRS_BYTES_MAX`. An error may have [`PartialXattrs`].
     fn xattrs(&self) -> io::Result<Vec<Xattr>>;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use ::env::files::{Attributes, Handle, Kind, Metadata, Name, Xattr};
-use rustix::fs::{AtFlags, CWD, Mode, OFlags};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags};
 
 use super::{
     attributes::{self, InodeFd},
@@ -36,6 +36,12 @@ impl HostHandle {
 impl Handle for HostHandle {
     fn metadata(&self) -> io::Result<Metadata> {
         stat::of(&self.0)
+    }
+
+    fn refresh(&self) {
+        // After a failure the cached metadata remains.
+        let _ =
+            rustix::fs::statx(&self.0, c"", AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS);
     }
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {

@@ -73,6 +73,11 @@ impl EntryDestination {
     pub fn open_unchanged(&self, existing: &Metadata) -> io::Result<Box<dyn Handle>> {
         let attributes_of = |metadata: &Metadata| (metadata.mode, metadata.gid, metadata.len, metadata.mtime);
         let handle = self.open_verified(InodeIdentity::of(existing))?;
+        if attributes_of(&handle.metadata()?) == attributes_of(existing) {
+            return Ok(handle);
+        }
+        // For a second after a read, Linux's SMB driver can give the current time as that of a file that it once wrote.
+        handle.refresh();
         if attributes_of(&handle.metadata()?) == attributes_of(existing) { Ok(handle) } else { Err(replaced_error()) }
     }
 
