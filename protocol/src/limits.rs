@@ -283,6 +283,8 @@ pub const KEYSETS_SKIPPED: u64 = 100;
 /// Entries of the audit trail that are kept: years of what people do, and at most 10 MiB of
 /// a ledger.
 pub const AUDIT_ENTRIES_MAX: usize = 4096;
+/// Bytes of the name of a person for whom a web service signs. Mail addresses fit, and the audit trail grows by half a MiB.
+pub const PERSON_CLAIM_BYTES_MAX: usize = 128;
 /// Entries about one client's shares and escrow in a day. Malware then needs over a year to flush the audit trail.
 pub const AUDIT_ACCESS_PER_DAY_MAX: usize = 8;
 /// The longest record that the audit trail keeps whole, in bytes; of others, the hash. A

@@ -3,6 +3,7 @@
 //! Invariant: secrets leave the operator's machine only in encrypted form: the storage credential to the orchestrators'
 //! keys, and domain secrets to a token.
 
+mod acting_person;
 mod addresses;
 mod admins;
 mod adoption;
@@ -32,6 +33,7 @@ mod survey;
 
 use std::{collections::BTreeMap, time::Duration};
 
+pub use acting_person::{act_for, acting_person};
 use actors_net::{
     ClusterLink, KeepAlivePace, QuicEndpoint, TrustAnchors, identity::NodeIdentity, shared::SingleWriter,
     wildcard_address_for,

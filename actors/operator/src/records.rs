@@ -191,7 +191,7 @@ impl Operator {
 
     /// Signs a record with the admin key.
     pub(super) fn sign(&self, version: Version, payload: Payload) -> SignedRecord {
-        Record::sign(&self.signer, self.cluster, version, payload).signed().clone()
+        Record::sign_with(&self.signer, self.cluster, version, payload, self.person_claim()).signed().clone()
     }
 
     /// Re-signs another author's record with the admin key. Returns None if the result would be invalid.

@@ -116,7 +116,7 @@ impl Operator {
             number: review.statements + 1,
             action,
             snapshots: snapshots.to_vec(),
-            more: Default::default(),
+            more: self.person_claim(),
         }
     }
 
@@ -205,7 +205,7 @@ impl Operator {
                 .map_or(0, |storage| storage.statements)
                 + 1;
             let cluster = self.cluster;
-            let more = Default::default();
+            let more = self.person_claim();
             let statement = PruneStatement { cluster, incarnation, repository, number, action, more };
             attempts += 1;
             match self.call(wire::OrderPrune { statement: statement.sign(&self.signer) }).await {

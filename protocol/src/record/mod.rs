@@ -18,6 +18,7 @@ mod location;
 mod order;
 mod payload;
 mod person;
+mod person_claim;
 mod policy;
 mod public_address;
 mod root;
@@ -42,6 +43,7 @@ pub use self::{
     order::{Order, RestoreSource, Task},
     payload::{Payload, Revocation},
     person::{Person, Role, ServedPage},
+    person_claim::PersonClaim,
     policy::{Layer, Policy, PolicyIndex, Selector, Setting, Value},
     public_address::{Route, TunnelUrl},
     root::NextRoot,
@@ -127,6 +129,12 @@ impl SignedRecord {
         codec::decode(WHAT, &self.head.body).ok().map(|head: RecordHead| head.subject)
     }
 
+    /// The name of the author's key, followed by the person whom the head names. It verifies no signature.
+    pub fn author_name(&self, key_name: String) -> String {
+        let extensions = codec::decode::<RecordHead>(WHAT, &self.head.body).map(|head| head.more).unwrap_or_default();
+        PersonClaim::author_name(key_name, &self.head.author, &extensions)
+    }
+
     /// An upper bound on its encoded size.
     pub fn len_max(&self) -> usize {
         // Author, signature, and two lengths.
@@ -147,9 +155,20 @@ pub struct Record {
 impl Record {
     /// Signs a record.
     pub fn sign(signer: &Signer, cluster: ClusterId, version: Version, payload: Payload) -> Self {
+        Self::sign_with(signer, cluster, version, payload, Extensions::default())
+    }
+
+    /// Signs a record whose head has extensions.
+    pub fn sign_with(
+        signer: &Signer,
+        cluster: ClusterId,
+        version: Version,
+        payload: Payload,
+        more: Extensions,
+    ) -> Self {
         let subject = payload.subject();
         let body = payload.encode();
-        let head = RecordHead { cluster, subject, version, body: Hash::of(&body), more: Extensions::default() };
+        let head = RecordHead { cluster, subject, version, body: Hash::of(&body), more };
         Self::sign_head(signer, head, Blob(body), payload)
     }
 

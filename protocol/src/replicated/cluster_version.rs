@@ -23,6 +23,7 @@
 //!   and a policy can exclude a pattern from the job `main` alone. An order to pause is kept until the pause is over.
 //!   The audit trail has shares and changes of escrow, and an admin can end a share.
 //! - Level 12: an admin's statement can list purged snapshots again. The ledger keeps an escrow box of each algorithm.
+//!   The audit trail names the person for whom a key has signed.
 
 use std::fmt;
 
@@ -80,6 +81,8 @@ pub const RELISTING: u8 = 12;
 pub const HYBRID_BOXES: u8 = 12;
 /// The level from which orchestrators can get a storage's credential from a role.
 pub const BUCKET_ROLES: u8 = 12;
+/// The level from which the audit trail names the person for whom a key has signed.
+pub const PERSON_CLAIMS: u8 = 12;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,11 +7,12 @@
 use std::collections::VecDeque;
 
 use protocol::{
+    codec::extensions::Extensions,
     crypto::sign::Signed,
     failure::Failure,
     ids::{ClientId, Hash, NodeId},
     limits,
-    record::{Payload, Record, SignedRecord, Subject, Version},
+    record::{Payload, PersonClaim, Record, SignedRecord, Subject, Version},
     replicated::{
         audit::{AccessChange, Act, AuditEntry},
         cluster_version,
@@ -66,6 +67,7 @@ impl Ledger {
             limits::AUDIT_RECORD_BYTES_MAX
         };
         let fits = signed.head.body.len() + signed.body.0.len() <= limit;
+        let name = if self.names_people() { signed.author_name(name) } else { name };
         self.record_act(Act::Signed {
             author: *record.author(),
             name,
@@ -74,6 +76,16 @@ impl Ledger {
             hash: *record.hash(),
             record: fits.then(|| signed.clone()),
         });
+    }
+
+    /// The name under which a statement with these extensions is entered.
+    pub(super) fn statement_author_name(&self, key_name: String, signed: &Signed, extensions: &Extensions) -> String {
+        if self.names_people() { PersonClaim::author_name(key_name, &signed.author, extensions) } else { key_name }
+    }
+
+    /// Older programs in the same cluster skip the claim of a person, and must reach the same state.
+    fn names_people(&self) -> bool {
+        self.cluster_version() >= cluster_version::PERSON_CLAIMS
     }
 
     /// Enters a change in who can read a client's backups. The client or an admin has made it with `signed`.

@@ -29,7 +29,8 @@ impl OrderAuthors {
     /// The name of an order's author. A removed admin, and a person whom the caller may not see, have only a key.
     pub fn name_for(&self, status: &OrderStatus) -> String {
         let key = &status.order.head.author;
-        self.0.get(key).cloned().unwrap_or_else(|| format!("key {}", key.short()))
+        let key_name = self.0.get(key).cloned().unwrap_or_else(|| format!("key {}", key.short()));
+        status.order.author_name(key_name)
     }
 }
 

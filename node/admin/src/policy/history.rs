@@ -60,7 +60,7 @@ pub async fn list_revisions(session: &OperatorSession) -> Result<Vec<PolicyRevis
     let changes = amendments.into_iter().map(|(amendment, index)| PolicyRevisionJson {
         number: index.number,
         at_ms: amendment.at.0,
-        by: author(amendment.index.head.author),
+        by: amendment.index.author_name(author(amendment.index.head.author)),
         message: index.message,
     });
     Ok(changes.collect())

@@ -76,7 +76,7 @@ impl DomainPruneState {
 impl Ledger {
     /// Applies an admin's statement about a storage.
     pub(in crate::ledger) fn order_prune(&mut self, log_position: LogPosition, signed: &Signed) -> Result<(), Failure> {
-        let PruneStatement { cluster, incarnation, repository, number, action, .. } =
+        let PruneStatement { cluster, incarnation, repository, number, action, more } =
             PruneStatement::verify(signed).map_err(decode_failure)?;
         let is_for_this_ledger = (cluster, incarnation) == (self.cluster, self.incarnation);
         let admin_name = if is_for_this_ledger { self.admin_name(&signed.author) } else { None };
@@ -116,7 +116,8 @@ impl Ledger {
         }
 
         if !matches!(action, PruneAction::Measure(_)) {
-            self.record_act(Act::Pruning { by: admin_name, repository, action });
+            let by = self.statement_author_name(admin_name, signed, &more);
+            self.record_act(Act::Pruning { by, repository, action });
         }
         Ok(())
     }

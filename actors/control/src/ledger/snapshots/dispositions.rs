@@ -188,6 +188,7 @@ impl Ledger {
         let author_name = admin.or_else(|| self.owner_name(person?, &signed.author, &client));
         let author_name = author_name
             .ok_or_else(|| Failure::denied("only an admin or the machine's owner may change its snapshots"))?;
+        let author_name = self.statement_author_name(author_name, signed, &statement.more);
         let needs_admin = matches!(action, DispositionAction::ForgetNow | DispositionAction::Unpin);
         if needs_admin && !is_admin {
             return Err(Failure::denied("only an admin may remove a pin or skip the grace period"));

@@ -4,7 +4,7 @@ use protocol::{
     failure::Code,
     ids::NodeId,
     limits,
-    record::{Payload, Record, Storage},
+    record::{Payload, PersonClaim, Record, Storage},
     replicated::{Applied, Command, audit::Act, cluster_version},
 };
 
@@ -43,6 +43,27 @@ fn a_storage_with_certificates_is_kept_whole_from_version_9() {
         witness(&mut ledger, 2, &record).unwrap();
         let act = &ledger.audit_entries_after(0).last().unwrap().act;
         assert!(matches!(act, Act::Signed { record, .. } if record.is_some() == is_kept), "{version}");
+    }
+}
+
+#[test]
+fn a_person_is_named_from_version_12_and_only_by_the_key_that_made_the_claim() {
+    let entered_name = |version: u8, claimant: u8, name: &str| {
+        let mut ledger = admitted();
+        raise_to(&mut ledger, version);
+        let plain = revocation(ADMINS[1], 3);
+        let claim = PersonClaim { key: key(claimant), name: name.into() }.to_extensions();
+        let claiming = Record::sign_with(&signer(claimant), cluster(), plain.version(), plain.payload().clone(), claim);
+        witness(&mut ledger, 2, &claiming.sign_again(&signer(ADMINS[1]), plain.version())).unwrap();
+        let act = &ledger.audit_entries_after(0).last().unwrap().act;
+        crate::report::weekly::author_and_action(&cluster(), act).0.to_owned()
+    };
+    let version = cluster_version::PERSON_CLAIMS;
+    assert_eq!(entered_name(version, ADMINS[1], "ada"), "admin 11 for ada");
+    assert_eq!(entered_name(version - 1, ADMINS[1], "ada"), "admin 11");
+    assert_eq!(entered_name(version, ADMINS[0], "ada"), "admin 11");
+    for name in ["", "ada\nroot", "ada\u{202e}", &"a".repeat(limits::PERSON_CLAIM_BYTES_MAX + 1)] {
+        assert_eq!(entered_name(version, ADMINS[1], name), "admin 11");
     }
 }
 
