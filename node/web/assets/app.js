@@ -60,7 +60,8 @@ function countTicks(form, changed) {
 // The Back button brings the ticks back.
 addEventListener("pageshow", () => document.querySelectorAll(".ticks").forEach((form) => countTicks(form)));
 
-const inBackground = { headers: { "x-background": "1" } };
+// If JSON is acceptable, oauth2-proxy answers 401 once its session has ended, instead of showing its sign-in page.
+const inBackground = { headers: { "x-background": "1", accept: "text/html, application/json" } };
 const parse = (html) => new DOMParser().parseFromString(html, "text/html");
 
 // An element with `data-load` is filled from that address, for parts of a page that can be slow.

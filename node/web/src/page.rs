@@ -179,6 +179,11 @@ impl PageContext {
         self.site.is_service
     }
 
+    /// The person whom the service's proxy has signed in.
+    pub(super) fn person(&self) -> Option<String> {
+        actors_operator::acting_person()
+    }
+
     pub(super) fn is_household(&self) -> bool {
         self.site.is_household
     }

@@ -8,6 +8,7 @@ pub mod forms;
 mod household;
 mod household_steps;
 mod lockout;
+mod proxy_login;
 pub mod restore_pages;
 pub mod service;
 pub mod unlock;

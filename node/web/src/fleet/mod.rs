@@ -24,6 +24,7 @@ use std::{
 };
 
 use actors_net::tasks::TaskGroup;
+use actors_operator::{act_for, acting_person};
 use axum::{Router, middleware};
 use node_session::{
     command,
@@ -126,6 +127,11 @@ impl FleetState {
             has_admin_key: self.has_admin_key.clone(),
             ..fleet
         })
+    }
+
+    /// Starts a change that goes on if the browser leaves, under the name of the person who has asked for it.
+    fn spawn_change(&self, change: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(act_for(acting_person(), change));
     }
 
     /// Ends the background work and the connection, which both hold the key.

@@ -183,6 +183,8 @@ struct WebSessionsReport<'a> {
 #[derive(Serialize, JsonSchema)]
 struct WebSessionJson<'a> {
     id: &'a str,
+    /// The name that the proxy has sent, with --proxy-login.
+    person: Option<&'a str>,
     browser: &'a str,
     address: String,
     created_ms: u64,
@@ -245,10 +247,14 @@ async fn init(args: WebInitArgs, output: CommandOutput) -> Result<(), CliError> 
             session.home.open_root_key(&passphrase)?;
             root = Some(passphrase);
         }
-        let needs_password =
-            args.household || password_file.is_some() || !service.directory.join(login_file::FILE).exists();
-        if needs_password {
-            service.password = Some(new_password(password_file)?);
+        // Whoever knows the shared password could otherwise claim any name.
+        let turns_on_proxy_login = service.settings.proxy_login
+            && !WebServiceSettings::load(&service.directory).is_ok_and(|saved| saved.proxy_login);
+        let has_password = service.directory.join(login_file::FILE).exists();
+        if args.household || password_file.is_some() || !has_password || turns_on_proxy_login {
+            let password = new_password(password_file)?;
+            service.settings.check_password(&password)?;
+            service.password = Some(password);
         }
         if let Some(root) = root {
             let unlock = if args.household {
@@ -290,6 +296,9 @@ async fn change_password(args: WebPasswordArgs, output: CommandOutput) -> Result
             command!("nuthatch audit")
         ));
     } else {
+        if let Ok(settings) = WebServiceSettings::load(&directory) {
+            settings.check_password(&password)?;
+        }
         admin_key::check_password(&OperatorHome::on_disk(Arc::new(open_directory(&directory)?)), &password)?;
         login_file.set_password(&SystemClock::new(), &password).await?;
     }
@@ -347,6 +356,7 @@ async fn list_or_revoke_sessions(args: WebSessionsArgs, output: CommandOutput) -
     let sessions = login_file.read()?.live_sessions(clock.now());
     let listed = sessions.iter().map(|session| WebSessionJson {
         id: session.id(),
+        person: session.person.as_deref(),
         browser: &session.browser,
         address: session.address.to_string(),
         created_ms: session.created.0,
@@ -355,6 +365,12 @@ async fn list_or_revoke_sessions(args: WebSessionsArgs, output: CommandOutput) -
     output.result(WebSessionsReport { revoked, sessions: listed.collect() }, || {
         if revoked > 0 {
             let count = human::counted(revoked as u64, "browser");
+            if signed_in.iter().any(|session| session.person.is_some()) {
+                return format!(
+                    "Ended {}. The proxy signs people in again until its own session ends.",
+                    human::counted(revoked as u64, "session")
+                );
+            }
             return format!(
                 "Signed out {count}. If the password may be known, run {}.",
                 command!("nuthatch web password")
@@ -366,7 +382,7 @@ async fn list_or_revoke_sessions(args: WebSessionsArgs, output: CommandOutput) -
         let mut rows = vec![["ID", "BROWSER", "ADDRESS", "SIGNED IN", "LAST USED"].map(String::from).to_vec()];
         for session in &sessions {
             let [created, used] = [session.created, session.used].map(human::time);
-            rows.push(vec![session.id().into(), session.browser.clone(), session.address.to_string(), created, used]);
+            rows.push(vec![session.id().into(), session.label(), session.address.to_string(), created, used]);
         }
         human::columns(&rows, &[])
     });

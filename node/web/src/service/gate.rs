@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use actors_operator::act_for;
 use askama::Template;
 use axum::{
     extract::{ConnectInfo, Request, State},
@@ -18,10 +19,10 @@ use env::{Env, run_blocking};
 use node_host::{human, passphrase::Passphrase};
 
 use super::{
-    login_file::{LoginFile, Logins},
+    login_file::{LoginFile, Logins, PasswordHash},
     sessions::browser_name,
     settings::WebServiceSettings,
-    throttle::GuessThrottle,
+    throttle::{GuessSource, GuessThrottle},
     unlocked::UnlockedKeys,
 };
 use crate::{
@@ -50,7 +51,9 @@ pub(super) struct LoginGate {
     pub(super) logins: LoginFile,
     pub(super) env: Env,
     pub(super) unlocked_keys: UnlockedKeys,
-    login_throttle: Mutex<GuessThrottle>,
+    pub(super) login_throttle: Mutex<GuessThrottle>,
+    /// The stored hash that the proxy's password has matched, and a fast digest of that password.
+    pub(super) proxy_password: tokio::sync::Mutex<Option<(PasswordHash, blake3::Hash)>>,
     /// The passphrase has a count of its own, or a login would reset it.
     pub(super) unlock_throttle: Mutex<GuessThrottle>,
     /// Each hash takes 64 MiB, so only one is computed at a time.
@@ -118,6 +121,7 @@ impl LoginGate {
             logins,
             unlocked_keys: UnlockedKeys::default(),
             login_throttle: Mutex::default(),
+            proxy_password: Default::default(),
             unlock_throttle: Mutex::default(),
             hashing_lock: Arc::default(),
             notices: Mutex::default(),
@@ -168,7 +172,11 @@ impl LoginGate {
         if request.uri().path().starts_with("/assets/") {
             return Ok(next.run(request).await);
         }
-        if request.uri().path() == "/login" && request.method() == Method::POST {
+        let address = self.browser_address(&request);
+        let mut person = None;
+        if self.settings.proxy_login {
+            person = Some(self.sign_in_by_proxy(request.headers(), address).await?);
+        } else if request.uri().path() == "/login" && request.method() == Method::POST {
             return self.log_in(request).await;
         }
         let now = self.env.clock.now();
@@ -176,7 +184,10 @@ impl LoginGate {
         // A session that has ended loses its unlocked admin key.
         self.unlocked_keys.retain(|id| sessions.iter().any(|session| session.id() == id));
         let cookies = security::cookie_values(request.headers(), &self.cookie_name());
-        let session = sessions.iter().find(|session| cookies.iter().any(|cookie| session.has_cookie(cookie)));
+        let session = sessions.iter().find(|session| match person {
+            Some(_) => session.person == person,
+            None => cookies.iter().any(|cookie| session.has_cookie(cookie)),
+        });
         let Some(session) = session else {
             // The login ends with a redirect, which can repeat only a GET request.
             let return_to = match request.uri().path_and_query() {
@@ -186,7 +197,6 @@ impl LoginGate {
             return login_form(StatusCode::UNAUTHORIZED, return_to, "");
         };
         if now >= session.used.plus_secs(USE_INTERVAL_SECS) {
-            let address = self.browser_address(&request);
             self.record_use(session.id(), address).await;
         }
         let notices = {
@@ -195,7 +205,12 @@ impl LoginGate {
             by_session.entry(session.id().to_owned()).or_default().clone()
         };
         request.extensions_mut().insert(BrowserSessionId(session.id().to_owned()));
-        self.dispatch(session.id(), notices, request, next).await
+        if let Some(person) = &person
+            && request.method() == Method::POST
+        {
+            tracing::info!(person, "form sent to {}", request.uri().path());
+        }
+        act_for(person, self.dispatch(session.id(), notices, request, next)).await
     }
 
     async fn record_use(&self, id: &str, address: IpAddr) {
@@ -218,8 +233,9 @@ impl LoginGate {
         let form = read_form(request).await?;
         let next = return_path(form.get("next").map(String::as_str));
 
+        let source = GuessSource::of_address(address);
         let admitted =
-            self.login_throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(address, clock.monotonic());
+            self.login_throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(&source, clock.monotonic());
         if let Err(wait) = admitted {
             return login_form(StatusCode::TOO_MANY_REQUESTS, next, &wait_message("passwords", wait));
         }
@@ -228,13 +244,25 @@ impl LoginGate {
             tracing::warn!("wrong password from {address}");
             return login_form(StatusCode::UNAUTHORIZED, next, "The password is wrong.");
         };
-        self.login_throttle.lock().unwrap_or_else(PoisonError::into_inner).record_success(address);
+        self.login_throttle.lock().unwrap_or_else(PoisonError::into_inner).record_success(&source);
         let name = self.cookie_name();
         let url = &self.settings.url;
         let secure = if url.is_https { "; Secure" } else { "" };
         let cookie = format!("{name}={cookie}; Path=/; Max-Age={COOKIE_SECS}; HttpOnly; SameSite=Lax{secure}");
         // With the origin in front, a path such as `//example.org` cannot lead to another site.
         Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&format!("{url}{next}"))).into_response())
+    }
+
+    /// Returns the stored hash, or `None` if the password is wrong.
+    pub(super) async fn check_password(&self, password: Passphrase) -> Result<Option<PasswordHash>, PageError> {
+        let hashing_guard = self.hashing_lock.clone().lock_owned().await;
+        let hash = self.logins.read()?.password;
+        let checked = run_blocking(&*self.env.blocking, move || {
+            // The turn ends with the computation, even if the browser has left.
+            let _hashing_guard = hashing_guard;
+            hash.matches(&password).map(|matches| matches.then_some(hash))
+        });
+        Ok(checked.await?)
     }
 
     /// Returns the cookie of a new session, or `None` if the password is wrong.
@@ -244,18 +272,11 @@ impl LoginGate {
         address: IpAddr,
         browser: String,
     ) -> Result<Option<String>, PageError> {
-        let hashing_guard = self.hashing_lock.clone().lock_owned().await;
-        let hash = self.logins.read()?.password;
-        let checked = run_blocking(&*self.env.blocking, move || {
-            // The turn ends with the computation, even if the browser has left.
-            let _hashing_guard = hashing_guard;
-            hash.matches(&password).map(|matches| matches.then_some(hash))
-        });
-        let Some(hash) = checked.await? else { return Ok(None) };
+        let Some(hash) = self.check_password(password).await? else { return Ok(None) };
         let add = |logins: &mut Logins| {
             // A change of the password during the check must end the new session too.
             let cookie = (logins.password == hash).then(security::new_secret)?;
-            logins.add_session(&cookie, address, browser, self.env.clock.now());
+            logins.add_session(&cookie, None, address, browser, self.env.clock.now());
             Some(cookie)
         };
         Ok(self.logins.update(&*self.env.clock, add).await?)

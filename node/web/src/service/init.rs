@@ -101,6 +101,10 @@ impl NewWebService {
         if self.certificate.is_some() && !self.settings.uses_tls() {
             return Err(CliError::usage("--certificate needs an https address, and cannot be used behind a proxy"));
         }
+        if self.settings.proxy_login && (self.is_household || household::is_household(&self.directory)) {
+            return Err(CliError::usage("a proxy must not know a household's password, which also unlocks the page")
+                .hint("Set up a service with --role instead, in an empty directory that you name with --dir."));
+        }
         self.settings.check()
     }
 

@@ -80,10 +80,12 @@ impl PasswordHash {
     }
 }
 
-/// One signed-in browser.
+/// One signed-in browser, or one person whom a proxy has signed in.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct StoredSession {
     cookie_hash: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) person: Option<String>,
     pub(super) address: IpAddr,
     pub(super) browser: String,
     pub(super) created: UnixMillis,
@@ -94,6 +96,11 @@ impl StoredSession {
     /// The name under which people see and revoke it.
     pub(super) fn id(&self) -> &str {
         self.cookie_hash.get(..12).unwrap_or_default()
+    }
+
+    /// The browser, after the person if there is one.
+    pub(super) fn label(&self) -> String {
+        self.person.as_ref().map_or_else(|| self.browser.clone(), |person| format!("{person}, {}", self.browser))
     }
 
     pub(super) fn has_cookie(&self, cookie: &str) -> bool {
@@ -118,11 +125,18 @@ impl Logins {
     }
 
     /// Adds a session. It drops the expired ones, and the least recently used one if there is no room.
-    pub(super) fn add_session(&mut self, cookie: &str, address: IpAddr, browser: String, now: UnixMillis) {
+    pub(super) fn add_session(
+        &mut self,
+        cookie: &str,
+        person: Option<String>,
+        address: IpAddr,
+        browser: String,
+        now: UnixMillis,
+    ) {
         self.sessions = self.live_sessions(now);
         self.sessions.truncate(SESSIONS_MAX - 1);
         let cookie_hash = blake3::hash(cookie.as_bytes()).to_string();
-        self.sessions.push(StoredSession { cookie_hash, address, browser, created: now, used: now });
+        self.sessions.push(StoredSession { cookie_hash, person, address, browser, created: now, used: now });
     }
 }
 
@@ -191,7 +205,7 @@ mod tests {
         let password = PasswordHash { kdf: Kdf::new(&OsRandom), hash: String::new() };
         let mut logins = Logins { password, sessions: Vec::new() };
         for number in 0..=SESSIONS_MAX as u64 {
-            logins.add_session(&number.to_string(), [127, 0, 0, 1].into(), String::new(), UnixMillis(number));
+            logins.add_session(&number.to_string(), None, [127, 0, 0, 1].into(), String::new(), UnixMillis(number));
         }
         let open = |now| ["0", "1", "2"].map(|cookie| logins.live_sessions(now).iter().any(|it| it.has_cookie(cookie)));
         assert_eq!(open(UnixMillis(1000)), [false, true, true]);

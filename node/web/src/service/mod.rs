@@ -13,6 +13,7 @@ mod household;
 mod init;
 mod listener;
 mod login_file;
+mod proxy_login;
 mod sessions;
 mod settings;
 mod throttle;

@@ -10,7 +10,10 @@ use axum::{
 };
 use serde::Deserialize;
 
-use super::gate::{BrowserSessionId, LoginGate};
+use super::{
+    gate::{BrowserSessionId, LoginGate},
+    proxy_login,
+};
 use crate::{
     command::CommandLine,
     error::PageError,
@@ -71,7 +74,7 @@ async fn list(
         created: RelativeTime::new(session.created, now),
         used: RelativeTime::new(session.used, now),
         is_own: session.id() == own.0,
-        browser: session.browser,
+        browser: session.label(),
     });
     render(&SessionsPage { page, rows: rows.collect(), command: CommandLine::new("web sessions") })
 }
@@ -85,5 +88,11 @@ async fn sign_out(
     let id = form.session.unwrap_or_else(|| own.0.clone());
     gate.logins.update(&*gate.env.clock, |logins| logins.sessions.retain(|session| session.id() != id)).await?;
     let command = CommandLine::new("web sessions").option("--revoke", &id);
+    // After the proxy's sign-out, no request may follow that would drop the unlocked key.
+    gate.unlocked_keys.retain(|session_id| session_id != id);
+    if gate.settings.proxy_login {
+        let path = if id == own.0 { proxy_login::SIGN_OUT_PATH } else { "/sessions" };
+        return Ok(page.redirect_with_result(path, "That person's page is locked.", command));
+    }
     Ok(page.redirect_with_result(if id == own.0 { "/" } else { "/sessions" }, "The browser is signed out.", command))
 }

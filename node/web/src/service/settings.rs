@@ -7,7 +7,7 @@ use std::{
     str::FromStr,
 };
 
-use node_host::text_file;
+use node_host::{passphrase::Passphrase, text_file};
 use node_session::{command, error::CliError, terminal::input};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,8 @@ use crate::security::split_port;
 pub(super) const FILE: &str = "web.toml";
 /// The TCP port behind a proxy, and the one that `setup` offers.
 pub const DEFAULT_PORT: u16 = 8600;
+/// The right password of a proxy is never delayed, so only its length protects it from guessing.
+const PROXY_PASSWORD_CHARS_MIN: usize = 32;
 
 /// The origin under which browsers reach the service. It is displayed as browsers write it in `Origin`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +106,10 @@ pub struct WebServiceSettings {
     #[arg(long)]
     #[serde(default)]
     pub behind_proxy: bool,
+    /// The proxy signs people in, and sends their name with the password. The audit log then names them.
+    #[arg(long, requires = "behind_proxy")]
+    #[serde(default)]
+    pub proxy_login: bool,
     /// Allow plain HTTP beyond loopback. Anyone on the network path can then read the password.
     #[arg(long)]
     #[serde(default)]
@@ -132,9 +138,11 @@ impl WebServiceSettings {
     pub(super) fn to_toml(&self) -> String {
         let Self { url, behind_proxy, allow_http, .. } = self;
         let listen = self.socket();
+        // Older releases refuse an unknown key.
+        let proxy_login = if self.proxy_login { "proxy_login = true\n" } else { "" };
         format!(
             "# Written by `nuthatch web init`. docs/fleet/web.md describes the settings.\n\
-             url = \"{url}\"\nlisten = \"{listen}\"\nbehind_proxy = {behind_proxy}\nallow_http = {allow_http}\n"
+             url = \"{url}\"\nlisten = \"{listen}\"\nbehind_proxy = {behind_proxy}\nallow_http = {allow_http}\n{proxy_login}"
         )
     }
 
@@ -163,6 +171,17 @@ impl WebServiceSettings {
             "{cure}. If that network is private, as in a VPN, give {} --allow-http.",
             command!("nuthatch web init")
         )))
+    }
+
+    /// Refuses a new password that does not suit a proxy which signs people in.
+    pub(super) fn check_password(&self, password: &Passphrase) -> Result<(), CliError> {
+        let password = password.as_str();
+        if self.proxy_login && (password.chars().count() < PROXY_PASSWORD_CHARS_MIN || password.contains(':')) {
+            let message =
+                format!("the proxy's password needs at least {PROXY_PASSWORD_CHARS_MIN} characters, and no colon");
+            return Err(CliError::usage(message).hint("Make one with `openssl rand -hex 16`."));
+        }
+        Ok(())
     }
 
     /// Refuses plain HTTP on a network for a service with an admin key. `allow_http` makes no exception here.

@@ -23,6 +23,7 @@ use protocol::failure::Code;
 use super::{
     allowed,
     gate::{BrowserSessionId, LoginGate, read_form, return_path, wait_message},
+    throttle::GuessSource,
     unlocked::{BufferedRequest, unlocked_for_at_most},
 };
 use crate::{
@@ -229,19 +230,20 @@ async fn unlock(
 
     let secret = if page.is_household() { "password" } else { "passphrase" };
     let now = gate.env.clock.monotonic();
-    let admitted = gate.unlock_throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(address, now);
+    let source = page.person().map_or(GuessSource::of_address(address), GuessSource::Person);
+    let admitted = gate.unlock_throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(&source, now);
     if let Err(wait) = admitted {
         let error = wait_message(&format!("{secret}s"), wait);
         return UnlockPage { page, next, ticket, error: &error }.respond(StatusCode::TOO_MANY_REQUESTS);
     }
     let passphrase = Passphrase::new(field("passphrase").unwrap_or_default());
     let Some(fleet) = gate.decrypt_admin_key(file, passphrase).await? else {
-        tracing::warn!("wrong unlock passphrase from {address}");
+        tracing::warn!(person = page.person(), "wrong unlock passphrase from {address}");
         let error = format!("The {secret} is wrong.");
         return UnlockPage { page, next, ticket, error: &error }.respond(StatusCode::FORBIDDEN);
     };
-    gate.unlock_throttle.lock().unwrap_or_else(PoisonError::into_inner).record_success(address);
-    tracing::info!("unlocked by the session {session_id} from {address}");
+    gate.unlock_throttle.lock().unwrap_or_else(PoisonError::into_inner).record_success(&source);
+    tracing::info!(person = page.person(), "unlocked by the session {session_id} from {address}");
 
     let files = if fleet.is_household { Some(Box::pin(restore::RestorePagesState::of_grant()).await?) } else { None };
     let (unlocked, cookie) = gate.unlocked_keys.insert(&session_id, fleet, files);

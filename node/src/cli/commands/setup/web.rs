@@ -207,7 +207,7 @@ fn new_settings(state: &SetupState, port: u16) -> Result<WebServiceSettings, Cli
     })?;
     let url =
         format!("https://{}", state.host_port(free.port())).parse().map_err(|why: String| CliError::usage(why))?;
-    Ok(WebServiceSettings { url, listen: Some(free), behind_proxy: false, allow_http: false })
+    Ok(WebServiceSettings { url, listen: Some(free), behind_proxy: false, proxy_login: false, allow_http: false })
 }
 
 /// Sets the service up, if one is wanted. The cluster must be running.

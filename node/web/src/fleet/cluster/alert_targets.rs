@@ -185,7 +185,7 @@ async fn add_target(
 
     let (sender, receiver) = oneshot::channel();
     let task_fleet = fleet.clone();
-    fleet.tasks.spawn(async move { _ = sender.send(Box::pin(save_if_reachable(&task_fleet, &target)).await) });
+    fleet.spawn_change(async move { _ = sender.send(Box::pin(save_if_reachable(&task_fleet, &target)).await) });
     let notes = receiver.await.map_err(|_| CliError::internal("the task that adds the target has ended"))??;
     let text =
         safe_text(&format!("Added the alert target {name}: {destination}. Check that the test message has arrived."));

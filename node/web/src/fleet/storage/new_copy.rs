@@ -234,7 +234,7 @@ impl Drop for InterruptionGuard {
 fn spawn_add(fleet: Arc<FleetState>, copy: NewCopy, target: CopyTarget) -> oneshot::Receiver<AddCopyOutcome> {
     let (sender, receiver) = oneshot::channel();
     *fleet.copy_tasks.unclaimed_outcome.lock().unwrap_or_else(PoisonError::into_inner) = None;
-    fleet.tasks.clone().spawn(async move {
+    fleet.clone().spawn_change(async move {
         let mut interruption = InterruptionGuard(Some(fleet.clone()));
         let added = Box::pin(copy.add(&fleet.session, &fleet.home, target, CommandOutput::new(false))).await;
         interruption.0 = None;
