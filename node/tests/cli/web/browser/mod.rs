@@ -4,6 +4,7 @@ mod chromium;
 mod jobs;
 mod own_files;
 mod service;
+mod single_sign_on;
 mod unlocked;
 
 use std::{
