@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use control::{
     cluster_health::{LocationFindings, describe_storages, space::SpaceReading},
     health::{StorageAvailability, storage_access::LocationAccess},
-    problem::storages::{NamedLocation, renewal_fails},
+    problem::{NamedLocation, renewal_fails},
 };
 use env::ObjectStore as _;
 use futures_util::{StreamExt as _, stream};
