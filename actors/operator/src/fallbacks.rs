@@ -130,7 +130,7 @@ impl ClientRelisting {
     }
 
     /// The snapshots to undelete before the takeover.
-    fn relisted(&self) -> Vec<SnapshotId> {
+    pub fn relisted(&self) -> Vec<SnapshotId> {
         let originals = self.rewritten.iter().map(|(original, _)| original.id);
         originals.chain(self.expired.iter().copied()).collect()
     }

@@ -25,6 +25,7 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::copy::refill::require_newest_copy;
 use crate::erase::{erased_files_warning, relisting_notes};
 
 /// Add an S3 bucket, or a prefix in one, as a storage.
@@ -169,6 +170,12 @@ async fn add_storage(
     }
 
     let (credential, created_key) = keys.prepare(&mut storage, &args.location.options, output).await?;
+    if let Some(lost) = existing.iter().find(|other| args.refill && other.name == args.name)
+        && session.operator.is_unmarked(&storage, &credential).await.unwrap_or(false)
+        && let Err(refusal) = Box::pin(require_newest_copy(session, &args.home.path()?, lost)).await
+    {
+        return created_key.delete_on_failure(Err(refusal), output).await;
+    }
     let new_storage = NewStorage {
         storage,
         credential,

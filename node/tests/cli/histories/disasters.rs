@@ -61,7 +61,13 @@ impl Household {
             let value = word_after(&refusal, &format!(" {arg} is ")).filter(|_| is_placeholder(arg));
             value.unwrap_or(arg).to_owned()
         };
-        let said = self.run_advised(ADMIN, &refill.iter().map(fill_in).collect::<Vec<_>>().join(" "))?;
+        let refill = refill.iter().map(fill_in).collect::<Vec<_>>().join(" ");
+        let mut done = self.shell.change(ADMIN, &refill);
+        if let Some(absent) = self.disk_named_in(&done.stderr).filter(|_| done.stderr.contains("is not connected")) {
+            done = self.run_beside_disk(absent, &refill)?;
+        }
+        Rule::AdviceRuns.require(done.code == 0, format!("`{refill}` exits with {}", done.code))?;
+        let said = output(&done);
 
         // A rewrite is repeated on its machine, and only if the admin still wants the file erased.
         let advised = commands(&said, |word| word == "storage").into_iter().map(|args| args.join(" "));

@@ -68,6 +68,11 @@ impl Household {
         done
     }
 
+    /// The disk whose name a message quotes.
+    pub fn disk_named_in(&self, message: &str) -> Option<Location> {
+        self.disks.iter().find(|(_, disk)| message.contains(&format!("{:?}", disk.name))).map(|(location, _)| *location)
+    }
+
     /// Runs an admin's command that names no disk, and may or may not run a round of the one that is plugged in.
     pub fn run_beside_disk(&mut self, location: Location, line: &str) -> Checked<Done> {
         let earlier_round = self.last_round_began_ms(location)?;

@@ -20,6 +20,7 @@ pub(super) mod local_disk;
 mod promote;
 #[cfg(target_os = "linux")]
 mod reattach;
+pub(super) mod refill;
 #[cfg(target_os = "linux")]
 mod remote;
 mod remove;
@@ -42,6 +43,12 @@ pub use self::{
     disk::{CopyDisk, SUBDIRECTORY},
     reattach::{AdoptingServer, reattach},
 };
+
+/// The directory in which this machine expects the disk of a copy. `home` is the operator's directory.
+#[cfg(target_os = "linux")]
+pub fn served_directory(home: &std::path::Path, copy: &Location) -> Option<std::path::PathBuf> {
+    disk_service::DiskService::find(home, copy).map(|service| service.directory().into())
+}
 
 /// The time after which the waiver of an interrupted command ends. Each run renews it.
 const WAIVER_SECS: u64 = 86_400;

@@ -58,6 +58,23 @@ fn an_original_stands_in_after_a_refill_of_a_lost_primary() {
 
 #[test]
 #[ignore = "variation"]
+fn a_refill_does_not_count_on_a_newer_copy_that_may_be_lost() {
+    let mut sites = Sites::new();
+    let (_, original) = rewrite_after_the_last_round(&mut sites);
+    sites.far.kill();
+    let fleet = &sites.fleet;
+    fs::create_dir(fleet.path("usb")).unwrap();
+    sites.copy(&format!("add usb --dir {} --any-dir --no-service --port 0", fleet.file("usb"))).well();
+
+    fs::rename(fleet.path("storage/objects/buckets/bucket/fleet"), fleet.path("lost")).unwrap();
+    fs::remove_dir_all(fleet.path("usb")).unwrap();
+    fleet.add_storage("main", &["--refill"]).fails(1, "invalid", &["not connected", "copy remove usb --yes"]);
+    sites.copy("remove usb --yes").well();
+    assert_eq!(fleet.add_storage("main", &["--refill"]).well()["unerased"][0], original);
+}
+
+#[test]
+#[ignore = "variation"]
 fn an_original_waits_for_the_copy_and_stands_in_after_a_promotion() {
     let mut sites = Sites::new();
     let (secret, original) = rewrite_after_the_last_round(&mut sites);
