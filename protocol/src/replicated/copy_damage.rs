@@ -9,6 +9,7 @@ use crate::{
     limits,
     names::ObjectKey,
     time::UnixMillis,
+    wire::ClientStatus,
 };
 
 /// The exceptions to the rule that a copy has everything from before its last round.
@@ -77,6 +78,20 @@ pub struct ReturnedBackups {
     /// The newest, each with the name of its machine.
     #[serde(deserialize_with = "codec::at_most::<{ limits::COPY_RETURNED_BACKUPS_MAX }, _, _>")]
     pub newest: Vec<(String, SnapshotId)>,
+}
+
+impl ClientStatus {
+    const RETURNED: u32 = 92;
+
+    /// Whether a copy has returned unlisted backups that may be newer than the client's snapshots.
+    pub fn has_returned_backups(&self) -> bool {
+        self.more.get(Self::RETURNED).is_some()
+    }
+
+    /// Marks the client for `has_returned_backups`.
+    pub fn set_returned_backups(&mut self) {
+        self.more.set(Self::RETURNED, &());
+    }
 }
 
 impl LocationState {

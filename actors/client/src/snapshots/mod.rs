@@ -20,6 +20,7 @@ mod select;
 mod state;
 #[cfg(test)]
 mod tests;
+mod unlisted;
 
 pub use self::{
     catalog::{SnapshotCatalog, SnapshotListing},

@@ -1,12 +1,19 @@
 //! The notice of backups that a copy has returned and that the cluster does not list, as after a rebuild from an older disk.
 
-use protocol::replicated::ReturnedBackups;
+use protocol::{replicated::ReturnedBackups, time::UnixMillis};
 
 /// The likeliest reason for such backups.
 pub const CAUSE: &str = "The cluster was probably rebuilt from an older copy.";
 /// The step that saves their files.
 pub const ADVICE: &str = "Restore what you need with `nuthatch restore ID DEST --kit-file FILE --from-storage LOCATION` \
-    before the next prune, which may delete their data.";
+    before the next prune, which may delete their data. LOCATION is the copy's mount point or address.";
+
+/// Whether some of these backups may be of a machine, which has made no snapshot since they have returned.
+pub fn may_be_newest_of(backups: &ReturnedBackups, machine: &str, newest_snapshot: Option<UnixMillis>) -> bool {
+    let has_unnamed = backups.count > backups.newest.len() as u64;
+    let is_named = backups.newest.iter().any(|(name, _)| name == machine);
+    (is_named || has_unnamed) && newest_snapshot < Some(backups.at)
+}
 
 /// One sentence that names the backups.
 pub fn text(copy: &str, backups: &ReturnedBackups) -> String {
@@ -21,4 +28,22 @@ pub fn text(copy: &str, backups: &ReturnedBackups) -> String {
         backups.count,
         named.join(", ")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::ids::SnapshotId;
+
+    use super::*;
+
+    #[test]
+    fn returned_backups_concern_a_machine_until_it_backs_up_again() {
+        let mut backups =
+            ReturnedBackups { at: UnixMillis(10), count: 1, newest: vec![("desk".into(), SnapshotId([1; 32]))] };
+        assert!(may_be_newest_of(&backups, "desk", None) && may_be_newest_of(&backups, "desk", Some(UnixMillis(9))));
+        assert!(!may_be_newest_of(&backups, "desk", Some(UnixMillis(11))));
+        assert!(!may_be_newest_of(&backups, "laptop", None));
+        backups.count = 2;
+        assert!(may_be_newest_of(&backups, "laptop", None), "the unnamed one may be the laptop's");
+    }
 }

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control::{CallerRole, access::authorization::may_see_records, health::verdict::without_texts};
+use control::{
+    CallerRole, Ledger, RecordSet, access::authorization::may_see_records, copies, health::verdict::without_texts,
+};
 use protocol::{
     failure::Failure,
     ids::{NodeId, PublicKey, TokenId},
@@ -122,6 +124,9 @@ pub async fn list_clients(
             status.more.set(wire::ClientStatus::SHARES, &shares);
         }
         status.set_passed_checks(&ledger.passed_checks(&enrollment.client));
+        if calling_machine.is_some() && has_returned_backups(&records, &ledger, &status) {
+            status.set_returned_backups();
+        }
         status
     };
     let only_visible_client = calling_machine.or(caller.owned_client());
@@ -132,6 +137,12 @@ pub async fn list_clients(
         }
         None => wire::Page::of(ledger.enrollments_after(call.after).map(status)),
     })
+}
+
+fn has_returned_backups(records: &RecordSet, ledger: &Ledger, status: &wire::ClientStatus) -> bool {
+    let storages = copies::location_statuses(records, ledger);
+    let mut all = storages.iter().flat_map(|storage| &storage.copies).filter_map(|copy| copy.state.returned_backups());
+    all.any(|backups| copies::returned::may_be_newest_of(&backups, &status.enrollment.name, status.newest))
 }
 
 pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<wire::Page<wire::TokenStatus>, Failure> {

@@ -12,7 +12,11 @@ use control::{
     retention::thresholds::is_back,
     snapshots::{DataLoss, SnapshotRef},
 };
-use node_session::{error::CliError, selection::CautionReporter};
+use node_session::{
+    command,
+    error::CliError,
+    selection::{CautionLevel, CautionReporter, CautionWording},
+};
 use protocol::{
     format::tree::{Entry, EntryContent},
     ids::SnapshotId,
@@ -39,6 +43,15 @@ pub async fn show_cautions(
         if let Ok(snapshot) = client.show(&layer.record).await {
             reporter.show_failed_dumps(&snapshot);
         }
+    }
+    if client.has_returned_backups().await {
+        let text = format!(
+            "This machine may have newer backups than those that are restored here: a copy has some that the server \
+             does not list. {} on the server names them, and says how to restore them.",
+            command!("nuthatch status")
+        );
+        let level = CautionLevel::Warning;
+        reporter.show_worded(CautionWording { kind: "unlisted_backups", level, text, alternative: None });
     }
     Ok(reporter.larger_snapshots())
 }
