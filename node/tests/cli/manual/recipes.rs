@@ -67,6 +67,7 @@ fn recipes_work_as_printed() {
     let page = read(&root().join(PAGE));
     let rebuilds = read(&root().join(REBUILDS));
     let mut sections: Vec<&str> = page.split("\n## ").skip(1).collect();
+    let (_, rebuilds) = rebuilds.split_once("\n## Rebuilds by hand").unwrap();
     sections.extend(rebuilds.split("\n### ").skip(1));
     assert_eq!(sections.len(), RECIPES.len(), "RECIPES must list every recipe");
 
