@@ -19,12 +19,9 @@ impl RecoveredCluster {
         now: UnixMillis,
     ) -> Result<Option<Storage>, Failure> {
         let locations = recorded.locations();
-        let encoded = codec::encode(credential);
         let is_at_address = |candidate: &&Location| location::has_same_address(&candidate.storage, given);
         let has_credential = |candidate: &&Location| {
-            let secret = self.secrets.get(&candidate.credential_id());
-            location::has_same_bucket(&candidate.storage, given)
-                && secret.is_some_and(|secret| secret.secret() == encoded)
+            location::has_same_bucket(&candidate.storage, given) && self.has_credential(candidate, credential)
         };
         // A disk carries its credential, and a new server may serve it at any address, even at the old primary's.
         let disk = locations.iter().filter(has_credential).find(|candidate| candidate.settings.is_removable);
@@ -35,6 +32,11 @@ impl RecoveredCluster {
         promoted.promote(copy.slot, now)?;
         promoted.remove_copy(primary)?;
         Ok(Some(promoted))
+    }
+
+    /// Whether the lost orchestrators used this credential for the location.
+    pub fn has_credential(&self, location: &Location, credential: &StorageCredential) -> bool {
+        self.secrets.get(&location.credential_id()).is_some_and(|secret| secret.secret() == codec::encode(credential))
     }
 
     /// The new record of the storage that was read, if it differs from the one in the ledger backup.

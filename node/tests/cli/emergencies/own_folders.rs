@@ -259,3 +259,28 @@ fn a_script_names_the_server_and_pipes_the_words() {
     rebuild("--client server").well();
     assert_eq!(server.machine.sh("cat /srv/photos/cat.txt"), "A new cat\n", "a second run restores nothing");
 }
+
+#[test]
+#[ignore = "needs root and libfaketime"]
+fn a_newer_disk_stops_the_rebuild_if_it_is_mounted_and_warns_a_recovery_if_it_returns_later() {
+    let mut home = Household::new();
+    let server = NewServer::after_fire(&mut home, AWAY_DISK);
+    home.server_with(HOME_DISK).sh("cp -a /mnt/usb /root/newer && mkdir /mnt/other");
+    let rebuild = "nuthatch setup --root-key /root/sheet --passphrase-file /root/passphrase --from /mnt/usb \
+        --dir /mnt/new --yes --json";
+
+    let refused = server.machine.run(&format!("mount --bind /root/newer /mnt/other && {rebuild}"));
+    refused.fails(1, "invalid", &[HOME_DISK, "that the given location lacks"]);
+    let rebuilt = server.machine.run(rebuild);
+    rebuilt.well();
+    assert!(format!("{rebuilt:?}").contains("a disk that is not connected"), "{rebuilt:?}");
+
+    let adopt = format!("storage copy add {HOME_DISK} --dir /mnt/usb --adopt --any-dir --no-service --port 0");
+    home.server_with(HOME_DISK).sh(&format!("nuthatch {adopt}"));
+    let token = server.machine.sh("nuthatch token create --recover desk --output /line >/dev/null; cat /line");
+    let spare = home.install_replacement("spare");
+    fs::write(spare.path("/line"), token).unwrap();
+    let recover = format!("echo {} | nuthatch recover --token-file /line --to /back --yes", home.words);
+    let recovered = spare.run(&recover);
+    assert!(recovered.code == 0 && recovered.stderr.contains("may have newer backups"), "{recovered:?}");
+}

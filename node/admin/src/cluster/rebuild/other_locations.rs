@@ -4,7 +4,10 @@
 //! that location. It then leaves the cluster, so that no prune deletes those snapshots there.
 
 use actors_operator::{OtherLocation, RecoveredCluster};
-use node_host::{human, text::shell_word};
+use node_host::{
+    human,
+    text::{escape_controls, shell_word},
+};
 use node_session::{error::CliError, storage::recovery};
 
 /// Fails if another location has snapshots that the rebuilt cluster would lack. `flag` is the option with which
@@ -66,11 +69,16 @@ pub(super) fn staleness_warnings(remains: &RecoveredCluster) -> Vec<String> {
     let mut warnings: Vec<String> =
         newer.map(|other| format!("A real rebuild would stop, because {}.", describe_newer_location(other))).collect();
     for other in uncompared_copies(remains).filter(|other| other.newer_snapshots == 0) {
+        // Only the lost server answered at the recorded address of a disk or a remote.
+        let reason = match other.location.settings.remote() {
+            Some(address) => format!("it is at {}", escape_controls(&address)),
+            None if other.location.settings.is_removable => "it is a disk that is not connected".to_owned(),
+            None => other.unreachable.clone().unwrap_or_default(),
+        };
         warnings.push(format!(
-            "The copy {:?} cannot be read, so it was not compared: {}. If it still exists and was updated after {}, \
+            "The copy {:?} cannot be read, so it was not compared: {reason}. If it still exists and was updated after {}, \
              rebuild from it instead. Otherwise only --from-storage can read its newer snapshots.",
             other.location.storage.name,
-            other.unreachable.as_deref().unwrap_or_default(),
             human::time(remains.backed_up_at)
         ));
     }

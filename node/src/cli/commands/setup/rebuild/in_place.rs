@@ -58,6 +58,17 @@ pub fn check_plan(plan: &ServerRebuildPlan) -> Result<(), CliError> {
         .hint("Follow \"Rebuild the cluster\" on the page \"A lost server\" of the manual."))
 }
 
+/// Names the copies that were not compared. They are newer than the storage if that was in the image too.
+pub fn note_absent_copies(remains: &RecoveredCluster, output: CommandOutput) {
+    for absent in remains.other_locations.iter().filter(|other| other.unreachable.is_some()) {
+        output.note(&format!(
+            "Note: The copy {:?} is not connected. If the backup disk went back in time too, connect that copy first, \
+             because it may have the later backups.",
+            absent.location.storage.name
+        ));
+    }
+}
+
 /// Stops the server, and moves its orchestrator's files into a subdirectory, so that it starts as a new node.
 pub async fn retire_orchestrator(
     state: &mut SetupState,

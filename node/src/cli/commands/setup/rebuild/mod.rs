@@ -3,6 +3,7 @@
 //! Invariant: nothing is written before the preview is confirmed, and from then on `setup.json` lets any later run
 //! continue. A copy is only read until the new primary has its objects, and is never made the primary.
 
+mod attached_copies;
 mod fill;
 mod former_client;
 mod in_place;
@@ -122,6 +123,7 @@ pub async fn run(
             let (plan, state) = Box::pin(make_plan(args, home, found_source, earlier, output)).await?;
             if has_old_ledger {
                 in_place::check_plan(&plan)?;
+                in_place::note_absent_copies(&plan.remains, output);
             }
             let is_confirmed = args.rebuild.yes || confirmed_source.as_ref() == Some(&plan.source.address);
             rebuild::print_findings(&plan.remains, output);
@@ -303,7 +305,7 @@ async fn carry_out(
     let _guard = OperatorHome::of(env).lock()?;
     if state.is_rebuilt_in_place() {
         // The old orchestrator may have taken commits since the preview.
-        plan.read_again(args, env).await?;
+        plan.read_again(args, (env, home), output).await?;
     }
     let mut exit = if plan.remains.damaged_commits.is_empty() { CommandExit::Success } else { CommandExit::FileErrors };
     let mut created_key = location::CreatedKey::default();

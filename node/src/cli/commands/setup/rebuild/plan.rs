@@ -28,7 +28,10 @@ use node_session::{
 };
 use protocol::{failure::Code, record::Storage};
 
-use super::source::{RebuildSource, find_cluster_directory};
+use super::{
+    attached_copies::AttachedCopies,
+    source::{RebuildSource, find_cluster_directory},
+};
 use crate::cli::commands::setup::{
     SetupArgs, answers,
     prompt::{PromptError, until_valid},
@@ -67,7 +70,7 @@ impl ServerRebuildPlan {
         };
         let (key, passphrase) = unlock_root_key(args, &OperatorHome::of(env), output).await?;
         output.status(&format!("Reading the cluster in {}.", source.address));
-        let remains = Box::pin(read_lost_cluster(args, env, &source, &key)).await?;
+        let remains = Box::pin(read_lost_cluster(args, (env, home), &source, &key, output)).await?;
         let mut plan = Self { source, root_key: key, passphrase, remains, objects_to_copy: None, new_bucket: None };
 
         let repository = plan.remains.lost_storage()?.repository.to_string();
@@ -105,8 +108,13 @@ impl ServerRebuildPlan {
     }
 
     /// Reads the cluster again.
-    pub async fn read_again(&mut self, args: &SetupArgs, env: &Env) -> Result<(), CliError> {
-        self.remains = Box::pin(read_lost_cluster(args, env, &self.source, &self.root_key)).await?;
+    pub async fn read_again(
+        &mut self,
+        args: &SetupArgs,
+        (env, home): (&Env, &Path),
+        output: CommandOutput,
+    ) -> Result<(), CliError> {
+        self.remains = Box::pin(read_lost_cluster(args, (env, home), &self.source, &self.root_key, output)).await?;
         Ok(())
     }
 
@@ -402,12 +410,26 @@ async fn unlock_root_key(
 
 async fn read_lost_cluster(
     args: &SetupArgs,
-    env: &Env,
+    (env, home): (&Env, &Path),
+    source: &RebuildSource,
+    key: &RootKeyCopy,
+    output: CommandOutput,
+) -> Result<RecoveredCluster, CliError> {
+    let storages = Arc::new(S3Storages::new(env.clock.clone(), env.blocking.clone()).with_directories());
+    let remains = Box::pin(read_through(args, Env { storages: storages.clone(), ..env.clone() }, source, key)).await?;
+    // Only the ledger backup says which copies there are, so comparing them takes a second reading.
+    let Some(attached) = Box::pin(AttachedCopies::find(&remains, home, storages, output)).await else {
+        return Ok(remains);
+    };
+    Box::pin(read_through(args, Env { storages: Arc::new(attached), ..env.clone() }, source, key)).await
+}
+
+async fn read_through(
+    args: &SetupArgs,
+    env: Env,
     source: &RebuildSource,
     key: &RootKeyCopy,
 ) -> Result<RecoveredCluster, CliError> {
-    let storages = S3Storages::new(env.clock.clone(), env.blocking.clone()).with_directories();
-    let env = Env { storages: Arc::new(storages), ..env.clone() };
     let without = RebuildExclusions { storages: args.rebuild.without.clone(), backups: Vec::new() };
     let read = RecoveredCluster::read(&env, &source.storage, &source.credential, &key.root, &without, &key.trust).await;
     read.map_err(|failure| match failure.code {

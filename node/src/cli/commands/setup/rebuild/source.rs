@@ -75,7 +75,7 @@ impl RebuildSource {
     }
 
     /// The cluster on a remote. Its mount is read-only and temporary, so it cannot become the primary.
-    async fn on_remote(address: &RemoteAddress) -> Result<Option<Self>, CliError> {
+    pub async fn on_remote(address: &RemoteAddress) -> Result<Option<Self>, CliError> {
         let remote = OpenRemote::open(address).await?;
         let Some(directory) = find_cluster_directory(&remote.directory) else { return Ok(None) };
         let found = Self::in_directory(&directory).await?;
