@@ -206,7 +206,7 @@ class Commit:
         _repository, self.domain, self.client = body.take(16), body.take(16), body.take(16)
         self.lease = body.lease()
         self.encoded_lease = encoded_body[48 : body.position]
-        _sequence, _previous_commit, _series = body.varint(), body.sequence(body.key), body.take(16)
+        _sequence, _previous_commit, self.series = body.varint(), body.sequence(body.key), body.take(16)
         self.is_complete = bool(body.varint())
         self.time_ms = body.varint()
         self.root_nodes = body.sequence(body.key)
@@ -278,7 +278,11 @@ def parse_words(text: str) -> tuple[bytes, bytes]:
     numbered_words = re.search(r"\s+".join(rf"{number} +([a-z]+)" for number in range(1, 16)), text.lower())
     words = list(numbered_words.groups()) if numbered_words else re.findall("[a-z]+", text.lower())
     english = Mnemonic("english")
-    require(len(words) == 15 and english.check(" ".join(words)), "these are not the fifteen words: compare each one")
+    require(len(words) == 15, f"fifteen words are needed, and these are {len(words)}")
+    for position, typed in enumerate(words):
+        words[position] = english.expand_word(typed) if len(typed) >= 4 else typed
+        require(words[position] in english.wordlist, f'word {position + 1}, "{typed}", is not in the word list')
+    require(english.check(" ".join(words)), "a word is wrong, or two are swapped: compare each one")
     entropy = bytes(english.to_entropy(words))
     return entropy[:16] + bytes(16), entropy[16:]
 
@@ -544,7 +548,7 @@ class Manifest:
         body = NodeBody(decompress(siv_open(key, commit.encoded_lease, commit.sealed_manifest)), commit.root_nodes, [])
         _host, self.sources = body.blob(), body.sequence(body.blob)
         _begin, _end, _description = body.varint(), body.varint(), body.blob()
-        _tags, _exclusions, _program = body.sequence(body.blob), body.sequence(body.blob), body.blob()
+        tags, _exclusions, _program = body.sequence(body.blob), body.sequence(body.blob), body.blob()
         self.files, *_other_counts, self.problems, _left_out, _gone = (body.varint() for _ in range(13))
         body.sequence(body.blob)  # volumes
         _users, _groups = (body.sequence(lambda: (body.varint(), body.blob())) for _ in range(2))
@@ -552,6 +556,10 @@ class Manifest:
         body.extensions()
         self.root = Entry(body)
         body.end()
+
+        names = [tag[4:] for tag in tags if tag.startswith(b"job:")]  # "Series"
+        proven = (name for name in names if commit.series[:8] == b"\xa7JOB" + derive("job name", name)[:4])
+        self.job = printable(next(proven, "main"))
 
 
 @dataclass
@@ -704,7 +712,7 @@ def find_repository(storage: Path) -> Path:
     return repository
 
 
-def list_snapshots(repository: Path, words: str, report: Report) -> None:
+def unpruned(repository: Path, snapshots: list[Snapshot], report: Report) -> Iterator[tuple[Snapshot, Manifest]]:
     pruned: set[bytes] = set()
     for directory in repository.glob("domain/*/pruned"):
         for path in list_objects(directory, report):
@@ -712,19 +720,31 @@ def list_snapshots(repository: Path, words: str, report: Report) -> None:
                 record = read_object(path, b"nuthprun")
                 pruned.update(record.sequence(record.key))
 
-    for snapshot in find_snapshots(repository, words, report):
+    for snapshot in snapshots:
+        if bytes.fromhex(snapshot.commit.id) not in pruned:
+            with report.failure_of(f"snapshot {snapshot.commit.id[:12]}"):
+                yield snapshot, Manifest(snapshot)
+
+
+def list_snapshots(repository: Path, words: str, report: Report) -> None:
+    for snapshot, manifest in unpruned(repository, find_snapshots(repository, words, report), report):
         commit = snapshot.commit
-        if bytes.fromhex(commit.id) not in pruned:
-            with report.failure_of(f"snapshot {commit.id[:12]}"):
-                manifest = Manifest(snapshot)
-                taken = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(commit.time_ms // 1000))
-                files = f"files: {manifest.files}" + ("" if commit.is_complete else " (partial)")
-                print(commit.id[:12], taken, snapshot.machine, files, *map(printable, manifest.sources), sep="  ")
+        with report.failure_of(f"snapshot {commit.id[:12]}"):
+            taken = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(commit.time_ms // 1000))
+            files = f"files: {manifest.files}" + ("" if commit.is_complete else " (partial)")
+            sources = map(printable, manifest.sources)
+            print(commit.id[:12], taken, snapshot.machine, f"job: {manifest.job}", files, *sources, sep="  ")
+
+
+def overlap(one: bytes, other: bytes) -> bool:
+    """Whether one path is the other, or lies below it."""
+    return all(a == b for a, b in zip(filter(None, one.split(b"/")), filter(None, other.split(b"/")), strict=False))
 
 
 def restore_snapshot(repository: Path, words: str, id_prefix: str, path: bytes, target: bytes, report: Report) -> None:
     require(not os.path.lexists(target), "the target exists: name a new one")
-    chosen = [found for found in find_snapshots(repository, words, NOTES) if found.commit.id.startswith(id_prefix)]
+    snapshots = find_snapshots(repository, words, NOTES)
+    chosen = [found for found in snapshots if found.commit.id.startswith(id_prefix)]
     require(len(chosen) == 1, f"{len(chosen)} readable snapshots have such an id: take one from the list")
     snapshot = chosen[0]
     manifest = Manifest(snapshot)
@@ -732,6 +752,10 @@ def restore_snapshot(repository: Path, words: str, id_prefix: str, path: bytes, 
         report.problem(id_prefix, "the snapshot is partial: it has only the files that its backup had reached")
     if manifest.problems:
         NOTES.problem(id_prefix, f"its backup had problems with {manifest.problems} files, which may be missing or old")
+    of_machine = unpruned(repository, [found for found in snapshots if found.machine == snapshot.machine], NOTES)
+    jobs = {other.job for _, other in of_machine if any(overlap(source, path) for source in other.sources)}
+    for job in sorted(jobs - {manifest.job}):
+        NOTES.problem(path, f"the job {job} may have files that this snapshot lacks: restore one of its snapshots too")
 
     tree = Tree(Packs(repository, snapshot).get, snapshot.secrets, report)
     top = manifest.root

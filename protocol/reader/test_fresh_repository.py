@@ -150,4 +150,21 @@ class FreshRepository(ReaderTest):
         self.run_program("token create --domain strangers --output other-token")
         self.enroll("eve", "other-token")
         write_noise(self.root / "notes/private", 10_000)
-        self.assert_restores("eve", self.back_up("eve", "notes"))
+        of_main = self.back_up("eve", "notes")
+        self.assert_restores("eve", of_main)
+        self.assert_other_job_is_named("eve", of_main)
+
+        abbreviated = self.root / "abbreviated.kit"
+        abbreviated.write_text(" ".join(word[:4] for word in (self.root / "household.kit").read_text().split()))
+        self.assertIn(rotated[:12], run_reader(self.disk, abbreviated, "list").stdout)
+
+    def assert_other_job_is_named(self, client: str, of_main: str) -> None:
+        write_noise(self.root / "notes/work/report", 100)
+        self.run_program(f"policy set client:{client} --job work sources={self.root}/notes/work")
+        self.run_program("backup --job work", client)
+        kit = self.root / f"{client}.kit"
+        lines = run_reader(self.disk, kit, "list").stdout.splitlines()
+        self.assertEqual([line.split("  ")[3] for line in lines], ["job: main", "job: work"])
+        done = run_reader(self.disk, kit, "restore", of_main, self.root / "back", self.root / "notes")
+        self.assertEqual((done.returncode, "the job work may have" in done.stderr), (0, True), done.stderr)
+        self.restore(self.disk, kit, of_main, self.root / "notes/private")

@@ -116,7 +116,10 @@ class Samples(ReaderTest):
         ids = json.loads((sample / "erased.json").read_text())
         listed = self.listed_ids(sample / "storage", sample / "words")
         self.assertEqual([id[:12] in listed for id in ids["originals"] + ids["replacements"]], [False] * 2 + [True] * 2)
-        target = self.restore(sample / "storage", sample / "words", ids["replacements"][1], "/")
+        target = sample / "target"
+        done = run_reader(sample / "storage", sample / "words", "restore", ids["replacements"][1], target)
+        self.assertEqual((done.returncode, done.stderr.count("\n")), (0, 1), done.stderr)
+        self.assertIn("the job main may have files", done.stderr)
         self.assertEqual(os.listdir(target / "srv/docs"), ["diary"])
 
 
@@ -177,7 +180,13 @@ class Damage(ReaderTest):
         self.assertFalse((self.sample / "elsewhere").exists())
 
         foreign_words = (self.unpack("release-0.6.0.tar.zst") / "words").read_text()
-        for words, reason in [(foreign_words, "open no snapshot"), ("zoo " * 14 + "nuthatch", "compare each one")]:
+        for words, reason in [
+            (foreign_words, "open no snapshot"),
+            ("zoo " * 14 + "nuthatch", 'word 15, "nuthatch", is not'),
+            ("zoo " * 14 + "zeb", 'word 15, "zeb", is not'),
+            ("zoo " * 15, "compare each one"),
+            ("zoo " * 14, "these are 14"),
+        ]:
             (self.sample / "words").write_text(words)
             done = self.run_reader("list")
             self.assertEqual((done.returncode, reason in done.stderr), (1, True), done.stderr)
