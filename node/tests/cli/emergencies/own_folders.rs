@@ -64,6 +64,7 @@ impl NewServer {
             ("Word 1:", home.words.clone()),
             ("may the page restore?", String::new()),
             ("Put these folders back", "y".into()),
+            ("Start them now?", "y".into()),
         ];
         Self { machine, answers, files, snapshots }
     }
@@ -197,6 +198,24 @@ fn a_rebuild_that_is_killed_at_each_question_and_stage_brings_the_server_back() 
     server.assert_opens_no_other_machine(&home.words);
 }
 
+#[test]
+#[ignore = "needs root, libfaketime and script"]
+fn recover_finishes_what_an_interrupted_setup_has_begun() {
+    let mut home = Household::new();
+    let server = NewServer::after_fire(&mut home, HOME_DISK);
+    let port = reserve_port();
+    let line = format!("nuthatch setup --root-key - --web household --from /mnt/usb --dir /mnt/new --web-port {port}");
+    server.type_in(&line, Some("Put these folders back"));
+    let config = "/root/.config/nuthatch/server.toml";
+    let _node = server.machine.start_node(config, &["serving ", "listening on "]);
+
+    server.type_in("nuthatch recover", None);
+    assert_eq!(server.machine.json("web files")["folders"], json!(["/srv/documents", "/srv/music", "/srv/photos"]));
+    let said = server.type_in("nuthatch setup", None);
+    assert!(!said.contains("not in place") && !said.contains("Bringing back"), "{said}");
+    server.assert_is_back();
+}
+
 /// The older disk has no record of the server, like every disk that release 0.7.0 has written.
 #[test]
 #[ignore = "needs root, libfaketime and script"]
@@ -224,6 +243,8 @@ fn a_step_that_was_skipped_is_taken_later_while_the_server_is_stopped() {
     server.set_answer("Word 1:", &home.words);
     let said = server.type_in("nuthatch setup --kit-file -", Some("Word 1:"));
     assert!(said.contains("Stopping the server") && said.contains("This server has been running"), "{said}");
+    let status = server.machine.run("nuthatch status").stderr;
+    assert!(status.contains("`nuthatch setup --home") && !status.contains("nuthatch cluster"), "{status}");
 
     server.set_answer("Put these folders back", "n");
     let said = server.type_in("! nuthatch setup", None);

@@ -176,6 +176,7 @@ fn each_witness_reveals_a_rollback_and_an_interrupted_cure_continues() {
     let port = UdpSocket::bind(format!("127.0.0.1:{}", state["port"])).unwrap();
     assert_eq!(server.run(&format!("{REBUILD} --yes")).code, 1);
     drop(port);
+    server.run("status").fails(1, "retry", &["rebuild of this server has not finished", CURE]);
     server.run(REBUILD).well();
     server.start();
     back_up(&server, "b", "of the second machine");

@@ -27,6 +27,11 @@ pub async fn conclude(
     if args.is_guided && exit != CommandExit::Success {
         return Ok(());
     }
+    // This reads the answers, which are forgotten once the agent has started.
+    #[cfg(target_os = "linux")]
+    if args.is_guided {
+        Box::pin(crate::cli::commands::setup::finish_own_folders(data, output)).await?;
+    }
     let real = client_env(data).await?;
     let remaining = unplaced::remaining_text(&args.answers);
     if let Some(remaining) = &remaining {

@@ -44,7 +44,6 @@ use node_session::{
 use node_web::service::NewWebService;
 use protocol::limits::TOKEN_USES_MAX;
 
-pub use self::server::advise_start;
 use self::{
     answers::GatheredSetup,
     cluster::SetupOutcome,
@@ -52,6 +51,7 @@ use self::{
     server::{ServerLifetime, SetupServer},
     state::{ReturnStage, SetupStage, SetupState},
 };
+pub use self::{rebuild::own_folders::finish_own_folders, server::advise_start};
 
 /// Set up this machine as a backup server, or rebuild a lost one.
 ///
@@ -251,6 +251,7 @@ async fn start_server_and<T>(
     output: CommandOutput,
 ) -> Result<(StartedServer, T), CliError> {
     let mut signals = listen_for_signals()?;
+    state.is_retiring = false;
     state.save(home)?;
     output.status("Starting the server.");
     let lifetime = if state.was_running { ServerLifetime::Background } else { ServerLifetime::of(args, output) };

@@ -11,7 +11,6 @@ use node_session::{
     child::ChildNode,
     command,
     error::{CliError, ErrorCode},
-    options::args::HomeArgs,
     settings::NodeSettings,
     terminal::{output::CommandOutput, signals::StopSignals},
 };
@@ -141,30 +140,42 @@ pub fn lock_stopped(state: &SetupState) -> Result<Box<dyn env::disk::DiskLockGua
     })
 }
 
-/// Adds advice to run `setup` to the error of an outage, if this user's server is stopped. Only `setup` starts a server
-/// without systemd, also after a reboot.
-pub fn advise_start(error: CliError) -> CliError {
+/// Adds advice to run `setup` to the error of an outage, if this user's server is stopped or half rebuilt. Only `setup`
+/// starts a server without systemd, also after a reboot.
+pub fn advise_start(mut error: CliError) -> CliError {
     if error.code != ErrorCode::Retry {
         return error;
     }
-    let Some(home) = home_of_stopped_server() else { return error };
-    let start = format!(
-        "The server on this machine is not running. {} starts it again.",
-        command!("nuthatch setup --home {}", home.display())
-    );
-    let hint = error.hint.as_ref().map(|hint| format!("{start} {hint}"));
-    error.hint(hint.unwrap_or(start))
+    let Some(step) = SetupState::of_this_user().and_then(|(home, state)| next_step(&home, &state)) else {
+        return error;
+    };
+    // The link only guesses at a move or a loss, and here the cause is known.
+    if let Some(guess) = error.message.find(". If the orchestrators have moved") {
+        error.message.truncate(guess);
+        return error.hint(step);
+    }
+    let hint = error.hint.as_ref().map(|hint| format!("{step} {hint}"));
+    error.hint(hint.unwrap_or(step))
 }
 
-fn home_of_stopped_server() -> Option<PathBuf> {
-    let home = HomeArgs { home: std::env::var_os("NUTHATCH_HOME").map(Into::into) }.path().ok()?;
-    let state = SetupState::load(&home).ok()??;
-    // A server that has lost its data directory needs a rebuild.
-    if state.is_service || state.stage != super::state::SetupStage::Done || !state.data_dir.is_dir() {
+/// The reason why the server does not answer, with the command that helps.
+fn next_step(home: &Path, state: &SetupState) -> Option<String> {
+    let setup = command!("nuthatch setup --home {}", home.display());
+    let is_done = state.stage == super::state::SetupStage::Done;
+    // A server that has lost its data needs a rebuild. The test must not create a lock that the service cannot open.
+    let is_stopped = state.data_dir.join(actors_client::state::NODE_LOCK.name).exists()
+        && DataDir::open(&state.data_dir).is_ok_and(|disk| !is_running(&disk));
+
+    let continuation = if is_stopped && state.is_retiring || !is_done && state.is_rebuilt_in_place() {
+        command!("nuthatch setup --rebuild --home {}", home.display())
+    } else if !is_done && state.rebuild.is_some() {
+        setup
+    } else if is_done && is_stopped {
+        return Some(format!("The server on this machine is not running. {setup} starts it again."));
+    } else {
         return None;
-    }
-    let disk = DataDir::open(&state.data_dir).ok()?;
-    (!is_running(&disk)).then_some(home)
+    };
+    Some(format!("The rebuild of this server has not finished. If it has stopped, {continuation} continues it."))
 }
 
 /// The data directory and the port in an orchestrator's configuration, or only `default_data` if there is no such file.

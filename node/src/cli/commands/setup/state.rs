@@ -8,7 +8,7 @@ use std::{
 
 use env::Disk as _;
 use node_host::DataDir;
-use node_session::error::CliError;
+use node_session::{error::CliError, options::args::HomeArgs};
 use serde::{Deserialize, Serialize};
 
 const STATE_FILE: &str = "setup.json";
@@ -151,6 +151,9 @@ pub struct SetupState {
     /// Whether the server is being opened to other machines, and the cluster may not know its address yet.
     #[serde(default)]
     pub is_opening: bool,
+    /// Whether `setup --rebuild` has begun to stop this server, and no `setup` has started it since.
+    #[serde(default)]
+    pub is_retiring: bool,
     /// Whether this command has stopped a server that ran without systemd.
     #[serde(skip)]
     pub was_running: bool,
@@ -176,6 +179,13 @@ impl SetupState {
         };
         let state = serde_json::from_slice(&bytes).map_err(|error| unreadable(io::Error::other(error)))?;
         Ok(Some(state))
+    }
+
+    /// The default operator's directory and its state, for commands other than `setup`.
+    pub fn of_this_user() -> Option<(PathBuf, Self)> {
+        let home = HomeArgs { home: std::env::var_os("NUTHATCH_HOME").map(Into::into) }.path().ok()?;
+        let state = Self::load(&home).ok()??;
+        Some((home, state))
     }
 
     /// Writes it durably.

@@ -142,6 +142,9 @@ pub async fn run(
     let is_rebuilt = state.stage < SetupStage::Done || state.rebuild.is_some() && !state.is_rebuilt_in_place();
     if let Some(plan) = &plan {
         if has_old_ledger {
+            if let Some(stored) = SetupState::load(home)? {
+                SetupState { is_retiring: true, ..stored }.save(home)?;
+            }
             in_place::retire_orchestrator(&mut state, home, &plan.remains, output).await?;
         }
         save_for_resuming(home, &mut state, plan)?;

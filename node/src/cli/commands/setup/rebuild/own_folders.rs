@@ -285,8 +285,31 @@ pub async fn bring_back(
     if exit != CommandExit::Success {
         return Ok(exit);
     }
+    finish(former, state, home, &data, output).await.map(|()| CommandExit::Success)
+}
 
-    let real = client_env(&data).await?;
+/// Ends the step after a guided `recover` has restored the folders in place of an interrupted `setup`. It does nothing
+/// on any other machine.
+pub async fn finish_own_folders(data: &Path, output: CommandOutput) -> Result<(), CliError> {
+    let Some((home, mut state)) = SetupState::of_this_user() else { return Ok(()) };
+    let Some(former) = state.former_client.clone().filter(|former| former.stage == ReturnStage::Begun) else {
+        return Ok(());
+    };
+    if data != this_machine::data_dir()? || local_client()? != Some(client_id(&former)?) {
+        return Ok(());
+    }
+    finish(former, &mut state, &home, data, output).await
+}
+
+/// Grants the restored folders to the page, and records that they are back. Fails while some are not in place.
+async fn finish(
+    former: FormerClient,
+    state: &mut SetupState,
+    home: &Path,
+    data: &Path,
+    output: CommandOutput,
+) -> Result<(), CliError> {
+    let real = client_env(data).await?;
     let is_in_place = recover::has_put_in_place(real.env());
     let unplaced = recover::unplaced_text(real.env());
     let jobs_left_out = recover::jobs_left_out(real.env());
@@ -305,13 +328,12 @@ pub async fn bring_back(
         ));
     }
 
-    grant_to_page(&former, state, &data, output)?;
+    grant_to_page(&former, state, data, output)?;
     state.former_client = Some(FormerClient { stage: ReturnStage::Done, jobs_left_out, ..former });
     // From now on `setup` starts the agent, which follows the client's policy.
     state.own_sources = Some(Vec::new());
     state.is_backed_up = true;
-    state.save(home)?;
-    Ok(CommandExit::Success)
+    state.save(home)
 }
 
 /// Records the server's client even if its folders stay away, so that the page knows it.
