@@ -80,8 +80,8 @@ pub use restore::{
     AffectedEntries, CloudOnlyItems, ContinuedRestore, DataDirGuard, DeletionOutcome, DeletionPlan, DeviceRestore,
     DiskNeed, HardLinks, LinkRelation, OlderEntries, OverwritePolicy, PASSWD_PATH, RestoreAction, RestoreListener,
     RestoreOptions, RestoreOutcome, RestoreRun, RestoreSelection, SkippedAttributes, SpaceNeeds, SpacePrecision,
-    StaleJournal, SupersededEntry, TargetLimitations, WithdrawalOutcome, is_device_path, open_trusted_directory,
-    plan_deletion, restore, restore_size, restore_with_total, withdraw_superseded,
+    StaleJournal, SupersededEntry, TargetLimitations, WithdrawalOutcome, damaged_copy_path, is_device_path,
+    open_trusted_directory, plan_deletion, restore, restore_size, restore_with_total, withdraw_superseded,
 };
 pub use rewrite::{OtherName, OtherNameSearch, ReplacementSnapshot, SnapshotRemoval, SnapshotRewriter};
 pub use sizes::{DirectorySize, DirectorySizer, LargestItems};

@@ -49,7 +49,7 @@ pub use self::{
     },
     superseded::{SupersededEntry, WithdrawalOutcome, withdraw_superseded},
     survey::{ContinuedRestore, journals::StaleJournal},
-    target::{data_dirs::DataDirGuard, prepare::open_trusted_directory},
+    target::{data_dirs::DataDirGuard, destination::damaged_copy_path, prepare::open_trusted_directory},
 };
 use crate::{context::RepoContext, error::RepoError, index::IndexSegments, progress::RunProgress, view::SnapshotView};
 

@@ -206,6 +206,8 @@ fn recovery_puts_folders_on_their_own_disk_and_spares_the_new_system() {
     let run = Run::start(&home, &copied).answer("In which folder should it continue? [/recovered]", "/small/back");
     let (code, said) = run.answer(IN_PLACE, "y").answer(START, "n").end();
     assert!(code == 0 && said.contains("/settings cannot be put back") && !said.contains("too small"), "{said}");
+    assert!(said.contains(" files to /home") && !said.contains("UTC: 0 files"), "{said}");
+    assert_eq!(said.matches("Ownership was restored by name").count(), 1, "{said}");
 
     assert_same_content(&desk.path("/home/bob"), &spare.path("/home/bob"));
     assert_eq!(spare.sh("stat -c %U:%G /home/bob/school/1.txt /home/ada/work/1.txt"), "eve:eve\nada:ada\n");

@@ -130,6 +130,31 @@ fn damaged_directories_come_from_an_older_snapshot_until_they_are_repaired() {
 }
 
 #[test]
+#[ignore = "variation"]
+fn finished_recovery_names_the_partial_copy_of_an_earlier_run() {
+    let (fleet, kit) = small_fleet_with_kit();
+    let earlier = objects(&fleet, "/pack/");
+    put_noise(&fleet.path("source/video"), "video", 6 << 20);
+    fleet.back_up("a").well();
+    let packs = objects(&fleet, "/pack/");
+    let new_packs = packs.iter().filter(|pack| !earlier.contains(pack));
+    let pack = new_packs.max_by_key(|pack| fs::metadata(pack).unwrap().len()).unwrap();
+    let flip_bit = || {
+        let mut bytes = fs::read(pack).unwrap();
+        bytes[100] ^= 1;
+        fs::write(pack, bytes).unwrap();
+    };
+    let recover_all = || recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]);
+
+    flip_bit();
+    let damaged = recover_all();
+    assert!(damaged.code == 3 && !damaged.stdout.contains("partial copies"), "{damaged:?}");
+    flip_bit();
+    let done = recover_all().well().to_string();
+    assert!(done.contains("partial copies") && done.contains("source/video.nuthatch-damaged"), "{done}");
+}
+
+#[test]
 #[ignore = "needs root"]
 fn recovery_is_unfinished_while_a_file_of_an_older_snapshot_cannot_be_removed() {
     let (fleet, kit) = small_fleet_with_kit();

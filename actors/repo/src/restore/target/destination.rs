@@ -147,7 +147,8 @@ fn temporary_path(path: &Path) -> PathBuf {
     path.with_file_name(format!("{TEMP_PREFIX}{}", short_hash(Path::new(name))))
 }
 
-fn damaged_copy_path(path: &Path) -> PathBuf {
+/// The name under which a restore leaves the part of a file that it could read.
+pub fn damaged_copy_path(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default();
     if name.len() + DAMAGED_SUFFIX.len() > NAME_MAX {
         return path.with_file_name(format!("{}{DAMAGED_SUFFIX}", short_hash(path)));

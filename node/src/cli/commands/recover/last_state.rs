@@ -134,7 +134,7 @@ pub async fn restore(
     let place = destination.result_text(env);
     let text = match exit {
         CommandExit::Success => format!("Restored its files to {place}.{caveat}"),
-        _ => format!("Some of its files could not be restored to {place}.{caveat}"),
+        _ => format!("Some of its files could not be restored.{caveat}"),
     };
     let planned = plan.state.layers.iter().map(RestoredPart::of).collect();
     if args.is_part_of_setup {

@@ -31,6 +31,9 @@ pub struct RecoveryProgress {
     /// Whether a run has taken files from older snapshots because of damage.
     #[serde(default)]
     pub has_older_files: bool,
+    /// The copies that runs have left of files which they could restore only in part.
+    #[serde(default)]
+    pub partial_copies: BTreeSet<String>,
     /// The jobs that a finished recovery has restored, if it left out others.
     #[serde(default)]
     restored_jobs: Vec<String>,

@@ -3,6 +3,7 @@
 //! A layer is a snapshot with the paths that are restored from it. The urgent paths are those of `--first`.
 
 mod fill;
+mod partial_copies;
 mod steps;
 mod supersede;
 
@@ -25,6 +26,7 @@ use node_session::{
     },
 };
 use protocol::{
+    ids::SnapshotId,
     path::{Path, PathBuf},
     time::UnixMillis,
 };
@@ -76,6 +78,10 @@ pub struct RecoveryRestore<'a> {
     keeps_only_edits: bool,
     /// Whether files may be left that an earlier run has taken from older snapshots because of damage.
     has_older_files: bool,
+    /// The snapshots of the steps that have ended.
+    summarized: BTreeSet<SnapshotId>,
+    /// The counts for the notes on owners, which are printed once, at the end.
+    owner_counts: RestoreOutcome,
 }
 
 impl<'a> RecoveryRestore<'a> {
@@ -105,6 +111,8 @@ impl<'a> RecoveryRestore<'a> {
             overwrite_for_older: OverwritePolicy::Never,
             keeps_only_edits: false,
             has_older_files: false,
+            summarized: BTreeSet::new(),
+            owner_counts: RestoreOutcome::default(),
         };
         for step in steps::all_steps(plan, destination) {
             files.add_step(step).await;
@@ -332,6 +340,7 @@ impl<'a> RecoveryRestore<'a> {
             restored.extend(Box::pin(self.fill_from_older(&step, restored_first, stored_recovery)).await?);
         }
 
+        summary::print_notes(&self.owner_counts, self.output);
         for warning in common_warnings.unwrap_or_default() {
             self.output.note(&format!("Warning: {}", escape_controls(&warning)));
         }
@@ -343,20 +352,33 @@ impl<'a> RecoveryRestore<'a> {
             self.reporter.show_worded(cautions::older_files());
             is_complete = false;
         }
+        if is_complete {
+            self.note_partial_copies().await;
+        }
         Ok((restored, if is_complete { CommandExit::Success } else { CommandExit::FileErrors }))
     }
 
     /// Prints the result of a step, and returns it for scripts.
-    fn summarize(&self, step: &RecoveryStep, outcome: &RestoreOutcome, seconds: f64) -> RestoredSnapshot {
+    fn summarize(&mut self, step: &RecoveryStep, outcome: &RestoreOutcome, seconds: f64) -> RestoredSnapshot {
         let record = &step.layer.record;
-        self.output.note(&format!(
-            "Snapshot {} from {}: {}",
-            record.id.short(),
-            human::time(record.taken_at()),
-            summary::text(outcome)
-        ));
-        summary::print_notes(outcome, self.output);
-        note_never_saved(outcome.backup_problems, self.output);
+        if !outcome.is_empty() {
+            self.output.note_verbatim(&format!(
+                "Snapshot {} from {}: {}",
+                record.id.short(),
+                human::time(record.taken_at()),
+                summary::text_with_target(outcome, &step.route.target)
+            ));
+        }
+
+        // Every step reports these counts for its whole snapshot, and the snapshots share their accounts.
+        let mut own = outcome.clone();
+        let counts = &mut self.owner_counts;
+        counts.owners_renumbered = counts.owners_renumbered.max(std::mem::take(&mut own.owners_renumbered));
+        counts.owners_mistaken = counts.owners_mistaken.max(std::mem::take(&mut own.owners_mistaken));
+        summary::print_notes(&own, self.output);
+        if self.summarized.insert(record.id) {
+            note_never_saved(outcome.backup_problems, self.output);
+        }
         summary::finish(outcome, self.output);
         RestoredSnapshot { snapshot: record.id.to_string(), outcome: summary::json(outcome, seconds) }
     }
@@ -389,6 +411,7 @@ impl<'a> RecoveryRestore<'a> {
             (done, _) => done.map_err(stopped_error("restore", "Run the same command again to continue."))?,
         };
         let seconds = (clock.monotonic() - started).as_secs_f64();
+        self.record_partial_copies(&outcome).await;
         Ok(FinishedStep { outcome, seconds, warnings: progress.warnings().into_iter().collect() })
     }
 }
