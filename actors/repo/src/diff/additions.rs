@@ -116,7 +116,7 @@ impl AddedDataCollector {
                 path,
                 bytes: change.bytes_added,
                 is_directory: false,
-                is_new: change.before.is_none(),
+                is_new: change.before.is_none() && moves.other_end(change).is_none(),
             });
         }
     }

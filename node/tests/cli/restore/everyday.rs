@@ -39,6 +39,7 @@ fn bare_diff_shows_a_move_and_the_deletion_in_it(fleet: &Fleet) {
     let changes = text(&["diff"]);
     assert!(changes.starts_with("R old/ -> new/\n- old/f3 "), "{changes}");
     assert!(changes.contains("0 added, 1 removed, 1 moved"), "{changes}");
+    assert!(run(&mut fleet.client_command("a", &["diff"])).stderr.contains("--job NAME"));
     assert!(text(&["diff", "--job", "photos"]).contains("photos/dog"));
     assert!(!text(&["snapshot", "show", "latest"]).contains("EXCLUDES"));
 

@@ -1,7 +1,7 @@
 //! The `snapshot diff` command.
 
 use actors_client::snapshots::read_job_names;
-use control::snapshots::SnapshotRef;
+use control::snapshots::{SnapshotRef, is_same_job};
 use node_host::{human, text::listed_path};
 use node_session::{
     error::{CliError, CommandExit},
@@ -105,11 +105,15 @@ async fn diff(session: &ReaderSession, args: SnapshotDiffArgs, output: CommandOu
     let is_bare = args.before.is_none();
     let before = session.resolve(&args.before.unwrap_or(SnapshotRef::BeforeLatest(1)).into(), paths).await?;
     let after = session.resolve(&args.after.unwrap_or(SnapshotRef::Latest).into(), paths).await?;
+    let records = session.catalog.records().await?;
     let mut reader = session.catalog.lock_reader().await?;
     if is_bare {
         let names = read_job_names(&mut **reader, std::slice::from_ref(&after)).await;
         let [first, second] = [&before, &after].map(|snapshot| snapshot_label(snapshot, &names));
         output.status(&format!("Comparing snapshot {first} with {second}"));
+        if !args.read.is_filtered() && records.iter().any(|record| !is_same_job(record, &after)) {
+            output.status("This machine has other jobs too. To compare the backups of one, add --job NAME.");
+        }
     }
 
     // The other end of a move may come later in the walk, so a first pass finds the moves.
