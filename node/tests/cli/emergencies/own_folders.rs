@@ -291,13 +291,17 @@ fn a_newer_disk_stops_the_rebuild_if_it_is_mounted_and_warns_a_recovery_if_it_re
         --dir /mnt/new --yes --json";
 
     let refused = server.machine.run(&format!("mount --bind /root/newer /mnt/other && {rebuild}"));
-    refused.fails(1, "invalid", &[HOME_DISK, "that the given location lacks"]);
-    let rebuilt = server.machine.run(rebuild);
-    rebuilt.well();
-    assert!(format!("{rebuilt:?}").contains("a disk that is not connected"), "{rebuilt:?}");
+    refused.fails(1, "invalid", &["that the given location lacks", "--from /mnt/other"]);
+    let known_is_compared = |mount: &str| {
+        let preview = "nuthatch setup --root-key /root/sheet --passphrase-file /root/passphrase --from /root/newer \
+            --dir /mnt/new";
+        !server.machine.run(&format!("{mount} {preview}")).stderr.contains("a disk that is not connected")
+    };
+    assert!(known_is_compared("") && !known_is_compared("umount /mnt/usb &&"));
+    server.machine.run(rebuild).well();
 
-    let adopt = format!("storage copy add {HOME_DISK} --dir /mnt/usb --adopt --any-dir --no-service --port 0");
-    home.server_with(HOME_DISK).sh(&format!("nuthatch {adopt}"));
+    let add = format!("storage copy add {HOME_DISK} --dir /mnt/usb --any-dir --no-service --port 0");
+    home.server_with(HOME_DISK).sh(&format!("nuthatch {add}"));
     let token = server.machine.sh("nuthatch token create --recover desk --output /line >/dev/null; cat /line");
     let spare = home.install_replacement("spare");
     fs::write(spare.path("/line"), token).unwrap();

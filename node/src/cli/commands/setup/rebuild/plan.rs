@@ -29,7 +29,7 @@ use node_session::{
 use protocol::{failure::Code, record::Storage};
 
 use super::{
-    attached_copies::AttachedCopies,
+    attached_copies::{AttachedCopies, refuse_unknown_newer_disk},
     source::{RebuildSource, find_cluster_directory},
 };
 use crate::cli::commands::setup::{
@@ -88,6 +88,7 @@ impl ServerRebuildPlan {
         if !is_adopted {
             plan.check_lost(env).await?;
             rebuild::refuse_stale(&plan.remains, "--from")?;
+            Box::pin(refuse_unknown_newer_disk(&plan.source, &plan.remains)).await?;
         } else if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.is_rebuilt_in_place())
             && !plan.old_addresses().contains(&earlier.host_port(earlier.port))
         {
