@@ -4,7 +4,11 @@ use data_encoding::BASE64;
 use serde_json::Value;
 
 use crate::{
-    support::{agent::eventually, fleet::Fleet, host::reserve_port},
+    support::{
+        agent::eventually,
+        fleet::{Fleet, put},
+        host::reserve_port,
+    },
     web::{
         fleet_page::{Reply, send},
         service::{PASSWORD, Service, URL, init, manage, password_file},
@@ -135,6 +139,11 @@ fn a_name_counts_only_beside_the_password_that_the_proxy_alone_knows() {
     drop(service);
 
     init(&fleet, &["--proxy-login"]).fails(2, "usage", &["new password"]);
+    let settings = fleet.path("web/web.toml");
+    put(&settings, &format!("{}proxy_login = true\n", std::fs::read_to_string(&settings).unwrap()));
+    let service = Service::start(&fleet);
+    Visitor { password: PASSWORD, ..Visitor::new(&service, ADA) }.send("GET /fleet", "").is(400, &["32 characters"]);
+    drop(service);
     let turn_on =
         |password: &str| init(&fleet, &["--proxy-login", "--password-file", &password_file(&fleet, password)]);
     turn_on(PASSWORD).fails(2, "usage", &["32 characters"]);

@@ -85,7 +85,7 @@ impl LoginGate {
                 ..not_signed_in(wait_message("passwords", wait))
             });
         }
-        let matched_hash = if right_digest.is_none() { self.check_password(password).await? } else { None };
+        let matched_hash = if right_digest.is_none() { self.check_password(password.clone()).await? } else { None };
         let Some(hash) = matched_hash else {
             tracing::warn!("wrong password from {address}");
             let change = command!("nuthatch web password").as_written();
@@ -93,6 +93,10 @@ impl LoginGate {
                 .hint(format!("An admin must give it the page's password, or set a new one with {change}.")));
         };
         self.login_throttle.lock().unwrap_or_else(PoisonError::into_inner).record_success(&source);
+        // An edit of the settings, or an interrupted `web init`, may have left the shared password in force.
+        self.settings.check_password(&password).map_err(|error| {
+            error.hint(format!("Set a new one with {}.", command!("nuthatch web password").as_written()))
+        })?;
         *accepted = Some((hash, digest));
         Ok(())
     }
