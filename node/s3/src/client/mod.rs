@@ -32,6 +32,23 @@ use protocol::{
 };
 
 pub(crate) use self::versioning::deletion::PROBE_DIRECTORY;
+pub use self::{
+    built_in::LARGE_UPLOAD_BYTES,
+    location::{
+        PLAIN_HTTP_RISK,
+        address::{BucketAddress, StorageAddress},
+        ca::parse_certificates,
+        is_bucket_name, is_remote_http, region,
+    },
+    probe::{ProbeResult, ProbeVerdict, UNSIGNED_HEADERS_CHECK},
+    provision::{
+        NewKey, ReportNote,
+        policy::{bucket_policy, user_policy},
+    },
+    roles::{BucketRoleSettings, configure_roles},
+    stores::directory_store::directory_storage,
+    versioning::undelete::{UndeleteError, UndeleteStats},
+};
 use self::{
     location::BucketLocation,
     stores::{
@@ -49,22 +66,6 @@ use self::{
         response::xml_element,
     },
     versioning::undelete,
-};
-pub use self::{
-    location::{
-        PLAIN_HTTP_RISK,
-        address::{BucketAddress, StorageAddress},
-        ca::parse_certificates,
-        is_bucket_name, is_remote_http, region,
-    },
-    probe::{ProbeResult, ProbeVerdict, UNSIGNED_HEADERS_CHECK},
-    provision::{
-        NewKey, ReportNote,
-        policy::{bucket_policy, user_policy},
-    },
-    roles::{BucketRoleSettings, configure_roles},
-    stores::directory_store::directory_storage,
-    versioning::undelete::{UndeleteError, UndeleteStats},
 };
 #[cfg(fuzzing)]
 pub use self::{stores::listing::parse_page as listing_page, transport::response::failure_in};

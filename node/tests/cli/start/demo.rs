@@ -81,5 +81,6 @@ fn demo_fails_on_a_bucket_that_expires_backups_and_mentions_its_old_versions() {
     done.fails(1, "internal", &["Do not use this bucket", "old-backups"]);
     let report = done.json();
     assert_eq!(report["identical"], true);
-    assert!(report["notes"].to_string().contains("is versioned, so it keeps"), "{report}");
+    assert!(report["notes"].to_string().contains("is versioned, so it keeps more than"), "{report}");
+    assert!(report["notes"].to_string().contains("MB of old versions"), "{report}");
 }

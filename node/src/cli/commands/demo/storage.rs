@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use data_encoding::HEXLOWER;
 use env::{Rng, Storages as _, store::StoreError};
 use node_host::{OsRandom, human};
-use node_s3::client::{BucketAddress, S3Storages};
+use node_s3::client::{BucketAddress, LARGE_UPLOAD_BYTES, S3Storages};
 use node_session::{
     error::CliError,
     storage::{
@@ -74,7 +74,8 @@ impl DemoStorage {
         let objects = format!("objects below {prefix}/ in the bucket {bucket}");
         let clear = async {
             let store = storages.store(&self.storage, &self.credential)?;
-            let mut bytes = 0;
+            // The probe has deleted its large test object already.
+            let mut bytes = LARGE_UPLOAD_BYTES as u64;
             for (path, len) in store.list("").await? {
                 store.delete(&path).await?;
                 bytes += len;
