@@ -24,6 +24,7 @@ use crate::{
     copies,
     health::issues,
     problem::{self, ProblemText, copies::MissingDataSource},
+    prune::CANCELLED_BY_ADMIN,
 };
 
 /// The number of stopped prune runs that are reported for a storage. They usually have one cause.
@@ -159,7 +160,7 @@ fn stopped_prune_issues(
     }
     let domains = ledger.dedup_states().filter(|((repository, _), _)| *repository == storage.repository);
     let stopped = domains.filter_map(|((_, domain), dedup)| {
-        let problem = dedup.pruning().last_report()?.problem.as_ref()?;
+        let problem = dedup.pruning().last_report()?.problem.as_ref().filter(|why| *why != CANCELLED_BY_ADMIN)?;
         let about = format!("{}/{}", storage.name, records.domain(domain)?.name);
         Some((about, issues::prune_stopped(&storage.name, problem)))
     });

@@ -18,3 +18,6 @@ pub use self::{
     purging::{DuePurges, InheritedSnapshots},
     records::{FetchedRecord, PruneRecordMerge, PruneRecordPass},
 };
+
+/// The reason that the ledger records for a run which `storage prune --disable` has cancelled. It needs no cure.
+pub const CANCELLED_BY_ADMIN: &str = "an admin has disabled pruning";

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, convert::Infallible, mem::discriminant, time::Duration};
 
-use control::{ledger::PruneTask, quota, retention};
+use control::{ledger::PruneTask, prune::CANCELLED_BY_ADMIN, quota, retention};
 use protocol::{
     backoff::Backoff,
     failure::{Code, Failure},
@@ -177,7 +177,7 @@ async fn perform_task(
             PruneTask::Start(options) => Box::pin(run.start(options)).await,
             PruneTask::Fence => Box::pin(run.fence()).await,
             PruneTask::Delete(options) => Box::pin(run.delete_batch(options)).await,
-            PruneTask::Cancel => Box::pin(run.cancel("an admin has disabled pruning")).await,
+            PruneTask::Cancel => Box::pin(run.cancel(CANCELLED_BY_ADMIN)).await,
             PruneTask::Close => run.close_interrupted().await,
             PruneTask::Measure(..) => Ok(()),
         }
