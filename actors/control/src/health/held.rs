@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use protocol::{
     job::JobId,
     limits,
-    replicated::{HealthIssue, cluster_version},
+    replicated::{ClientReport, HealthIssue, cluster_version},
     time::UnixMillis,
 };
 
@@ -23,6 +23,11 @@ use crate::{
 
 /// The first version whose `restore` has `--at last-good`.
 const LAST_GOOD_SINCE: semver::Version = semver::Version::new(0, 8, 0);
+
+/// Whether the program that has sent this report can restore the last good state.
+pub fn can_restore_last_good(report: Option<&ClientReport>) -> bool {
+    !is_older(report.map(|report| report.agent.as_str()), &LAST_GOOD_SINCE)
+}
 
 impl HeldSnapshots {
     /// The part that belongs to one job.
@@ -101,6 +106,7 @@ impl MachineFacts<'_> {
             revision: self.unstated_exclusion_revision((records, ledger), first),
             others: others.filter(|other| other.id != first.id).map(describe).collect(),
             restore: self.restore_advice(first, &to_restore),
+            is_locked_out: self.is_locked_out,
         };
         Some(machines::held(&self.command_argument(), &hold))
     }
@@ -110,11 +116,10 @@ impl MachineFacts<'_> {
         let (for_gaps, for_losses): (Vec<_>, Vec<_>) =
             snapshots.iter().copied().partition(|snapshot| snapshot.reason.is_for_gap());
         let is_one_id_enough = for_losses.is_empty() || (for_losses.len() == 1 && !self.policy.has_named_jobs());
-        let has_last_good = !is_older(self.report.map(|report| report.agent.as_str()), &LAST_GOOD_SINCE);
         let describe = |snapshots: Vec<&HeldSnapshot>| {
             snapshots.into_iter().take(limits::JOBS_MAX).map(|snapshot| self.id_with_job(snapshot)).collect()
         };
-        if has_last_good && !is_one_id_enough {
+        if can_restore_last_good(self.report) && !is_one_id_enough {
             return Some(HoldRestore { id: None, included: describe(for_losses), further: describe(for_gaps) });
         }
 

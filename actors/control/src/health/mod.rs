@@ -39,6 +39,7 @@ use protocol::{
 use self::terms::JobHealthPolicy;
 pub use self::{
     causes::describe_cause,
+    held::can_restore_last_good,
     observed::{HealthObservations, StorageAvailability, is_storage_issue},
     summaries::{ClientSummaries, ClientTotals},
     terms::HealthPolicy,
@@ -175,6 +176,9 @@ impl HealthJudge {
         }
         if jobs.last_before_failures < health.newest {
             health.more.set(verdict::BEFORE_FAILURES_EXTENSION, &EarlierGood { at: jobs.last_before_failures });
+        }
+        if machine.is_locked_out {
+            health.more.set(verdict::LOCKED_OUT_EXTENSION, &());
         }
         crate::escrow::mark_recovery_key(&mut health, records.domain(&enrollment.domain));
         let storages_with_copies = &self.observed.storages_with_copies;

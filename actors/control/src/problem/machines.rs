@@ -47,6 +47,8 @@ pub struct HoldDetails {
     pub others: Vec<String>,
     /// `None` if every held snapshot is from after a loss.
     pub restore: Option<HoldRestore>,
+    /// Whether the machine's keys are revoked, so that it can restore nothing.
+    pub is_locked_out: bool,
 }
 
 /// The restores that bring back the files of all held jobs.
@@ -77,7 +79,7 @@ impl HoldRestore {
 /// The issue of a snapshot that is kept from expiring because later backups lack its data. Replaced data is critical,
 /// because ransomware may be at work.
 pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
-    let HoldDetails { id, at, reason, is_damaged, revision, others, restore } = hold;
+    let HoldDetails { id, at, reason, is_damaged, revision, others, restore, is_locked_out } = hold;
     let loss = match reason {
         KeepReason::BeforeChange => "have replaced or lost more files than is usual",
         KeepReason::BeforeMissingSource => "lack a source or disk that earlier ones have",
@@ -86,6 +88,8 @@ pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
     };
     let (severity, check) = if *reason == KeepReason::BeforeChange {
         (Severity::Critical, "Check the machine for ransomware and for deleted files.")
+    } else if *is_locked_out {
+        (Severity::Warning, "First recover it on a clean machine.")
     } else if *reason == KeepReason::BesideLoss {
         (Severity::Warning, "Check these files for damage.")
     } else {
@@ -96,6 +100,12 @@ pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
     if !others.is_empty() {
         problem = problem.explain(format!("Also held: {}.", others.join(", ")));
     }
+    let caveat = if *is_damaged { " The held snapshot is damaged, so its restore may lack files." } else { "" };
+    if *is_locked_out && !reason.is_for_gap() {
+        let recover = format!("To get the files back, run {} on a clean machine,", Cure::Recover);
+        let step = format!("{recover} with the --at that the lockout has printed, or else with --at last-good.");
+        return problem.step(step).otherwise(caveat.trim_start()).into_issue_as(IssueKind::Held, severity);
+    }
     let restore = match restore {
         // The status dates the last good backup by this snapshot, but the last good state keeps the newer files.
         Some(restore) if reason.is_for_gap() && restore.id.is_some() => {
@@ -105,7 +115,6 @@ pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
         None => format!("Snapshot {id} is from after an earlier loss, so do not restore it."),
     };
     let release = format!("If the change is intended, run {}.", Cure::ReleaseHolds(client, id));
-    let caveat = if *is_damaged { " The held snapshot is damaged, so its restore may lack files." } else { "" };
     let lock_out = if *reason == KeepReason::BeforeChange {
         format!("If it has ransomware, restore nothing on it, and run {} instead.", Cure::LockOut(client))
     } else {
@@ -124,6 +133,13 @@ pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
             .otherwise(release),
     };
     problem.into_issue_as(IssueKind::Held, severity)
+}
+
+/// The state of a machine whose keys are revoked. It is no health issue, because an admin has asked for it.
+pub fn locked_out(client: &str) -> ProblemText {
+    ProblemText::new("The machine is locked out, and makes no backups.")
+        .step(format!("Run {} on the clean machine that replaces it.", Cure::Recover))
+        .otherwise(format!("If there will be none, run {}.", Cure::RevokeClient(client)))
 }
 
 pub fn mostly_excluded(client: &str, id: &str, at: UnixMillis) -> HealthIssue {

@@ -15,7 +15,10 @@ mod tests;
 
 use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
-pub use self::storages::{NamedLocation, renewal_fails};
+pub use self::{
+    machines::locked_out,
+    storages::{NamedLocation, renewal_fails},
+};
 use crate::{
     advice::sentences::{first_sentence, split_brief_error, split_details, with_details},
     damage::Rescue,

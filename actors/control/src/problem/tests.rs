@@ -107,7 +107,16 @@ fn of_machines() -> Vec<HealthIssue> {
     let hold = |reason, revision| {
         let others = vec![format!("77c0aa12 of {}", AT.utc())];
         let restore = Some(HoldRestore { id: None, included: Vec::new(), further: vec!["77c0aa12 (job usb)".into()] });
-        HoldDetails { id: "3fa9bb34".into(), at: AT, reason, is_damaged: true, revision, others, restore }
+        HoldDetails {
+            id: "3fa9bb34".into(),
+            at: AT,
+            reason,
+            is_damaged: true,
+            revision,
+            others,
+            restore,
+            is_locked_out: false,
+        }
     };
     let raise = format!("An admin can raise the quota with {}.", Cure::SetPolicy("client:laptop", "quota=4GB"));
     let exceeded = ExceededQuota { text: "This client stores 2.0 GB, and its quota is 2.0 GB.".into(), advice: raise };
@@ -117,6 +126,7 @@ fn of_machines() -> Vec<HealthIssue> {
         machines::damaged(PC, false, &Rescue::Copies(Vec::new())),
         machines::held(PC, &hold(KeepReason::BeforeChange, None)),
         machines::held(PC, &hold(KeepReason::BeforeMissingSource, Some(7))),
+        machines::held(PC, &HoldDetails { is_locked_out: true, ..hold(KeepReason::BeforeChange, None) }),
         machines::mostly_excluded(PC, "3fa9bb34", AT),
         machines::forgotten_by_owner(PC, 2),
         machines::over_quota(&exceeded),

@@ -1,6 +1,10 @@
 //! A machine's current activity and its next backup, in text and in JSON.
 
-use control::{health::verdict::MachineVerdict, next_run::NextRun, pace::ProgressEstimate};
+use control::{
+    health::verdict::{MachineVerdict, is_locked_out},
+    next_run::NextRun,
+    pace::ProgressEstimate,
+};
 use node_host::human;
 use protocol::{
     replicated::Cause,
@@ -114,6 +118,9 @@ pub fn waiting_text(cause: Cause, at: Option<UnixMillis>, now: UnixMillis) -> St
 /// The running or waiting backup of a client, or its restore. None if the client is idle.
 pub fn of_client(client: &ClientStatus, now: UnixMillis) -> Option<String> {
     let health = client.health().unwrap_or_default();
+    if is_locked_out(&health) {
+        return None;
+    }
     match (health.running(), health.restoring()) {
         (Some(backup), _) => Some(of_backup(&backup, health.backup_rate(), now)),
         (None, Some(restore)) => Some(of_restore(&restore, now)),
@@ -129,7 +136,9 @@ pub fn of_client(client: &ClientStatus, now: UnixMillis) -> Option<String> {
 pub fn next_backup(client: &ClientStatus, now: UnixMillis) -> String {
     let Some(health) = client.health() else { return "-".into() };
     let is_stuck = health.running().is_some_and(|backup| backup.waits.is_some());
-    if is_stuck {
+    if is_locked_out(&health) {
+        "none".into()
+    } else if is_stuck {
         "waiting".into()
     } else if client.lease.is_some() {
         "running".into()

@@ -1,7 +1,7 @@
 //! The jobs of a machine as table rows and as JSON, and the column that names the job of each snapshot.
 
 use control::{
-    health::verdict::{MachineVerdict, Tone},
+    health::verdict::{MachineVerdict, Tone, is_locked_out},
     next_run::NextRun,
 };
 use node_host::human;
@@ -48,6 +48,14 @@ impl JobRow {
             let mut row = Self::new(&job, activity::paused_until(health), now);
             if is_report_lost && !job.is_manual {
                 row.next_run = "unknown".into();
+            }
+            if is_locked_out(health) {
+                row = Self {
+                    next_run: "none".into(),
+                    state: "locked out".into(),
+                    tone: row.tone.min(Tone::Warning),
+                    ..row
+                };
             }
             rows.push(row);
         }

@@ -3,9 +3,12 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use control::{
-    advice::sentences::with_details,
-    health::{is_storage_issue, verdict::MachineVerdict},
-    problem::ProblemText,
+    advice::{client_word, sentences::with_details},
+    health::{
+        is_storage_issue,
+        verdict::{MachineVerdict, is_locked_out},
+    },
+    problem::{self, ProblemText},
 };
 use node_host::{human, text};
 use protocol::{
@@ -93,6 +96,11 @@ fn notable_issues(clients: &[ClientStatus]) -> Vec<ClientIssue<'_>> {
     let mut notable = Vec::new();
     for client in clients {
         let Some(health) = client.health() else { continue };
+        if is_locked_out(&health) {
+            let problem = problem::locked_out(&client_word(&client.enrollment.name, &client.enrollment.client));
+            notable
+                .push((client.enrollment.name.as_str(), problem.into_issue_as(IssueKind::Failing, Severity::Warning)));
+        }
         for issue in health.issues {
             if issue.severity > Severity::Info || issue.kind == IssueKind::Silenced {
                 notable.push((client.enrollment.name.as_str(), issue));

@@ -24,6 +24,8 @@ use super::table::describe_kind;
 pub(super) const BEFORE_CHANGE_EXTENSION: u32 = 8;
 /// The extension of a `Health` that has an `EarlierGood`, if runs that failed have made the newest snapshots.
 pub(super) const BEFORE_FAILURES_EXTENSION: u32 = 64;
+/// The empty extension of a `Health` whose machine has had its keys revoked, and has not been recovered.
+pub(super) const LOCKED_OUT_EXTENSION: u32 = 92;
 
 /// The groups of machines, in the order in which they need attention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -147,10 +149,12 @@ pub struct MachineVerdict {
     /// Its last good backup.
     pub last_good: LastGoodBackup,
     /// Whether it has a complete snapshot and no critical issue, its last backup has files, no recovery is unfinished,
-    /// and it has come back after a rebuild.
+    /// it is not locked out, and it has come back after a rebuild.
     pub is_protected: bool,
     /// Whether it is unprotected only because it has not come back since a rebuild.
     pub is_not_back: bool,
+    /// Whether its keys are revoked, so that it makes no backups until it is recovered.
+    pub is_locked_out: bool,
     /// Whether a critical issue stops its backups.
     pub is_blocked: bool,
     /// Whether nothing is scheduled on it, so that it is backed up only when somebody starts a backup.
@@ -171,22 +175,25 @@ impl MachineVerdict {
         serious.sort_by_key(|issue| (Reverse(issue.severity), issue.kind.clone()));
 
         let is_awaited = health.is_awaited_since_rebuild();
+        let is_locked_out = is_locked_out(health);
         let grade = match serious.first() {
             Some(worst) if worst.severity == Severity::Warning => HealthGrade::Warning,
             Some(worst) if worst.kind == IssueKind::Late => HealthGrade::Late,
             Some(_) => HealthGrade::Critical,
+            None if is_locked_out => HealthGrade::Warning,
             None if health.newest.is_none() => HealthGrade::New,
             None if is_awaited => HealthGrade::Warning,
             None => HealthGrade::Good,
         };
         let lacks_files = has(IssueKind::Empty) || has(IssueKind::Recovering);
-        let is_backed_up = health.newest.is_some() && grade > HealthGrade::Critical && !lacks_files;
+        let is_backed_up = health.newest.is_some() && grade > HealthGrade::Critical && !lacks_files && !is_locked_out;
         Self {
             grade,
             issues: serious.iter().map(|issue| issue.kind.clone()).collect(),
             last_good: LastGoodBackup::of(health),
             is_protected: is_backed_up && !is_awaited,
             is_not_back: is_backed_up && is_awaited,
+            is_locked_out,
             is_blocked: health.issues.iter().any(stops_backups),
             is_manual: has(IssueKind::Manual),
             is_silenced: has(IssueKind::Silenced),
@@ -226,6 +233,7 @@ impl MachineVerdict {
     /// The verdict in one word, on which scripts match. For a machine that needs attention, it is the worst issue.
     pub fn name(&self) -> &str {
         match self.grade {
+            HealthGrade::Warning if self.is_locked_out && self.issues.is_empty() => "locked_out",
             HealthGrade::Warning if self.is_not_back && self.issues.is_empty() => "not_back",
             HealthGrade::Late | HealthGrade::Critical | HealthGrade::Warning => {
                 self.issues.first().map_or("", IssueKind::name)
@@ -256,6 +264,11 @@ impl MachineVerdict {
     pub fn needs_attention(&self) -> bool {
         self.grade <= HealthGrade::Warning
     }
+}
+
+/// Whether the machine's keys are revoked, and it waits for a replacement.
+pub fn is_locked_out(health: &Health) -> bool {
+    health.more.get(LOCKED_OUT_EXTENSION).is_some()
 }
 
 /// The job whose newest snapshot stands for the machine, if the machine has named jobs.

@@ -47,6 +47,19 @@ fn a_machine_that_is_not_back_after_a_rebuild_is_not_protected() {
 }
 
 #[test]
+fn a_locked_out_machine_is_not_protected_and_keeps_the_name_of_its_worst_issue() {
+    let awaited = good().with_awaited_since_rebuild(true);
+    for (mut health, name) in
+        [(good(), "locked_out"), (awaited, "locked_out"), (health(IssueKind::Held, Critical), "held")]
+    {
+        health.more.set(LOCKED_OUT_EXTENSION, &());
+        let verdict = MachineVerdict::of(&health);
+        assert_eq!((verdict.name(), verdict.is_protected, verdict.is_not_back), (name, false, false));
+        assert!(verdict.needs_attention() && !verdict.is_blocked);
+    }
+}
+
+#[test]
 fn user_and_admin_get_the_same_verdict_for_every_issue_online_and_offline() {
     for kind in IssueKind::ALL.into_iter().chain([IssueKind::from("from_a_later_release")]) {
         for severity in [Info, Warning, Critical] {
