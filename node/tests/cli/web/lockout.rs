@@ -4,10 +4,12 @@ use crate::{
     emergencies::{recovery_key::set_recovery_key, recovery_tokens::replace},
     support::{
         fleet::{Fleet, put},
+        host::split_line,
         trees::put_small_files,
         waits::poll_slowly,
     },
     web::{
+        every_button::html::text_of,
         household::init_household,
         service::{PASSWORD, Service, password_file},
         unlock::{UNLOCK, init_admin, unlock, with_unlocking},
@@ -46,10 +48,17 @@ fn one_button_locks_a_machine_out_and_its_line_brings_back_the_good_state() {
         assert!(!page.body.contains("id=\"lockout\""), "{page:?}");
     }
     fleet.client("desk", &["snapshot", "list"]).well();
+    let page = service.send("GET /fleet/desk/restore", unlocked, "").is(200, &["a hold keeps the earlier ones"]);
+    let command = text_of(page.between("class=\"command\"><code>", "</code>"));
+    let restore = command.trim_start_matches("nuthatch ").replace("restored", &fleet.file("by-command"));
+    fleet.client("desk", &split_line(&restore)).well();
+    fleet.assert_restored("source", "by-command");
 
     service.send("POST /fleet/desk/lockout", unlocked, BUTTON).is(303, &[]);
     let page = service.send("GET /fleet/desk", unlocked, "").is(200, &["Pinned 1 good snapshot", "paste this line"]);
     put(&fleet.path("token"), page.between("id=\"new-token\">", "<"));
+    let page = page.is(200, &[">Locked out<", "on a clean machine, with the --at", "Replace it"]);
+    assert!(!page.body.contains("nuthatch restore"), "{page:?}");
     assert_eq!(fleet.client("desk", &["snapshot", "list"]).json()["code"], "denied");
     replace(&fleet, "spare", "token", &family_words, &["--to", &fleet.file("back"), "--at", "last-good"]).well();
     fleet.assert_restored("source", "back");
@@ -57,9 +66,22 @@ fn one_button_locks_a_machine_out_and_its_line_brings_back_the_good_state() {
     service.send("POST /fleet/desk/lockout", unlocked, BUTTON).is(400, &["has got new keys"]);
     fleet.client("spare", &["backup"]).well();
 
+    assert_eq!(fleet.operator(&["client", "show", "desk"]).well()["protected"], true);
+
+    fleet.client("private", &["backup"]).well();
+    for request in ["GET /fleet/private/recovery", "GET /fleet/private/lockout"] {
+        service.send(request, unlocked, "").is(200, &["While the machine still exists", "nuthatch key export"]);
+    }
+    assert!(!service.send("GET /fleet/desk/recovery", unlocked, "").body.contains("key export"));
     service.send("POST /fleet/private/lockout", unlocked, BUTTON).is(303, &[]);
     let page = service.send("GET /fleet/private", unlocked, "").is(200, &["recover --orchestrator", "--new-kit"]);
     assert!(!page.body.contains("new-token"), "{page:?}");
+
+    service.send("GET /fleet", unlocked, "").is(200, &["1 is locked out", "Replace<span", ">none<"]);
+    let private = fleet.operator(&["client", "show", "private"]).well();
+    assert_eq!((private["health"].as_str(), private["protected"].as_bool()), (Some("locked_out"), Some(false)));
+    assert!(fleet.operator(&["status"]).well().to_string().contains("private: The machine is locked out"));
+    fleet.client("private", &["key", "export"]).well();
 }
 
 #[test]

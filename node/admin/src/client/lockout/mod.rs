@@ -16,7 +16,7 @@ use node_session::{
 use protocol::{ids::SnapshotId, record::Domain, time::UnixMillis, wire::ClientStatus};
 
 use self::pins::GoodSnapshots;
-pub use self::replacement::ReplacementRoute;
+pub use self::replacement::{ReplacementRoute, unsaved_kit_warning};
 use super::revoke::{client_label, clone_warnings};
 use crate::{
     domain::rotate::DomainRotation,
@@ -107,7 +107,8 @@ impl Lockout {
         steps.extend(rotation.side_effects());
         steps.push(self.route.preview_step().to_owned());
 
-        let warnings = [good.warning.as_slice(), &self.clone_warnings].concat();
+        let warnings =
+            [unsaved_kit_warning(&self.client).as_slice(), good.warning.as_slice(), &self.clone_warnings].concat();
         Ok(LockoutPreview { steps, warnings, pinned: good.ids })
     }
 

@@ -24,6 +24,17 @@ pub(super) fn is_kit_exposed(client: &ClientStatus) -> bool {
     !client.custody().is_some_and(|custody| custody.kit_kept)
 }
 
+/// The warning for a machine that may have the only keys to its backups.
+pub fn unsaved_kit_warning(client: &ClientStatus) -> Option<String> {
+    (ReplacementRoute::of(client) == ReplacementRoute::Kit && is_kit_exposed(client)).then(|| {
+        format!(
+            "No recovery kit of this machine is known to be saved, and nothing else can decrypt its backups. While the \
+             machine still exists, run {} on it, and keep the kit elsewhere. Do not erase the machine before that.",
+            command!("nuthatch key export").as_written()
+        )
+    })
+}
+
 impl ReplacementRoute {
     /// The route for an admin who may create recovery tokens.
     pub fn of(client: &ClientStatus) -> Self {
@@ -98,6 +109,7 @@ impl ReplacementRoute {
         };
 
         let mut sentences = vec![first_step];
+        sentences.extend(unsaved_kit_warning(client));
         if is_kit_exposed(client) && self != Self::ReadOnly {
             sentences.push(format!(
                 "Recover soon: the kit is still on the old disk, and lets the attacker read the backups or take over \

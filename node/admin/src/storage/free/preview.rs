@@ -6,7 +6,7 @@ use protocol::{replicated::PruneOptions, wire::StoragePruning};
 
 use super::{
     PRUNE_OPTIONS, check_prune_is_unblocked, plan::FreeSpacePlan, plan_and_survey, sum_over_domains,
-    survey::ClientPurge, trash::TrashContents,
+    survey::ClientPurge, trash::TrashContents, unfinished,
 };
 
 /// The space that can be freed, according to the last measurement.
@@ -17,6 +17,8 @@ pub struct FreeSpacePreview {
     pub prunable: Option<u64>,
     /// Whether the measurement has counted on repacking, so that a prune with [`Self::OPTIONS`] frees less.
     pub counts_repacking: bool,
+    /// For each backup that waits for space or has left partial snapshots, its state and the steps that give it up.
+    pub unfinished: Vec<(String, Vec<String>)>,
 }
 
 impl FreeSpacePreview {
@@ -29,7 +31,10 @@ impl FreeSpacePreview {
     pub async fn fetch(session: &OperatorSession, measured: &StoragePruning) -> Result<Self, CliError> {
         check_prune_is_unblocked(measured)?;
         let (plan, survey) = plan_and_survey(session, measured, &TrashContents::default(), None).await?;
-        Ok(Self::of(measured, &plan, &survey.purges))
+        let backups = unfinished::find(session, measured.repository, &survey.partial_snapshots).await?;
+        let stuck = backups.iter().filter(|backup| backup.waits_for_space || backup.bytes_in_parts > 0);
+        let unfinished = stuck.map(|backup| (backup.introduction(), backup.steps_to_give_up(&measured.name))).collect();
+        Ok(Self { unfinished, ..Self::of(measured, &plan, &survey.purges) })
     }
 
     /// Plans only the prune, which needs no review of the snapshots. Fails if it would stop.
@@ -46,6 +51,7 @@ impl FreeSpacePreview {
             steps: steps.map(|step| (step.bytes, step.action, step.loss)).collect(),
             prunable: (plan.includes(FreeingStep::Prune) && freeable > 0).then_some(freeable),
             counts_repacking: sum_over_domains(measured, |usage| usage.to_copy) > 0,
+            unfinished: Vec::new(),
         }
     }
 }

@@ -19,7 +19,7 @@ use super::survey::{NAMED_MAX, PartialSnapshots};
 pub struct UnfinishedBackupJson {
     client_name: String,
     running: bool,
-    waits_for_space: bool,
+    pub waits_for_space: bool,
     bytes_uploaded: u64,
     /// The size of its partial snapshots, which retention keeps until a backup completes.
     pub bytes_in_parts: u64,
@@ -70,6 +70,15 @@ impl UnfinishedBackupJson {
 
     /// Says what the backup is doing, and how to free its space. `storage` is the name of the storage.
     pub fn advice(&self, storage: &str) -> String {
+        let mut text = self.introduction();
+        for (number, step) in (1..).zip(self.steps_to_give_up(storage)) {
+            text += &format!("\n  {number}. {step}");
+        }
+        text
+    }
+
+    /// The sentences before the steps.
+    pub fn introduction(&self) -> String {
         let name = &self.client_name;
         let size = human::bytes(self.size());
         let state = if self.waits_for_space {
@@ -79,17 +88,13 @@ impl UnfinishedBackupJson {
         } else {
             "was interrupted"
         };
-        let mut steps = String::new();
-        for (number, step) in (1..).zip(self.steps_to_give_up(storage)) {
-            steps += &format!("\n  {number}. {step}");
-        }
         format!(
             "The unfinished backup of {name:?} {state}, and has uploaded {size}. If all of its files are wanted, \
-             enlarge the storage. Otherwise:{steps}"
+             enlarge the storage. Otherwise:"
         )
     }
 
-    fn steps_to_give_up(&self, storage: &str) -> Vec<String> {
+    pub fn steps_to_give_up(&self, storage: &str) -> Vec<String> {
         let name = &self.client_name;
         let selector = format!("client:{name}");
 

@@ -1,6 +1,6 @@
 //! Every page of the household and every form on it, in good times and after each kind of bad news.
 
-mod html;
+pub(super) mod html;
 mod visitor;
 
 use std::fs;
@@ -8,7 +8,7 @@ use std::fs;
 use testkit::Process;
 
 use self::{
-    html::{tags, text_of},
+    html::{submissions, tags, text_of},
     visitor::{PASSWORD, Visitor},
 };
 use crate::{
@@ -104,7 +104,7 @@ fn a_disk_comes_back(home: &mut Home) {
     let copy = copies["copies"].as_array().unwrap().iter().find(|copy| copy["name"] == HOME_DISK).unwrap();
     let port = copy["url"].as_str().unwrap().rsplit(':').next().unwrap().split('/').next().unwrap();
     let config = format!("/root/.config/nuthatch/copy-{port}.toml");
-    let _disk = home.household.server_with(HOME_DISK).start_node(&config, &["serving "]);
+    let disk = home.household.server_with(HOME_DISK).start_node(&config, &["serving "]);
 
     let update = format!("Update now: {HOME_DISK}");
     assert_eq!(home.await_page("/fleet", &[&update]).matches("Update now").count(), 1);
@@ -114,6 +114,12 @@ fn a_disk_comes_back(home: &mut Home) {
     eventually(|| home.server.json("client show laptop"), |laptop| laptop["newest_copied_ms"] == newest);
     home.await_page("/storage", &[&update]);
     assert!(home.visitor.tour(false).pressed.contains(&update));
+
+    // The disk is unplugged after the page was loaded.
+    let storage = home.await_page("/storage", &[&update]);
+    let form = submissions(&storage, "/storage").into_iter().find(|form| form.label == update).unwrap();
+    drop(disk);
+    home.visitor.post(&form.action, &format!("copy={HOME_DISK}")).is(400, &["was not updated", "is unplugged"]);
 }
 
 fn pruning_is_off(home: &mut Home) {
@@ -136,6 +142,9 @@ fn the_storage_is_full(home: &mut Home) {
     home.server.json("storage usage --capacity 1MB");
 
     home.await_page("/fleet", &["stated capacity", "Make space"]);
+    home.visitor.post("/fleet/server", "action=pause");
+    assert!(!home.await_page("/storage/free", &["server is paused"]).contains("grew most"));
+    home.visitor.post("/fleet/server", "action=resume");
     let page = home.await_page("/storage/free", &["laptop grew most", "Purge", "Prune up to"]);
     assert!(home.paste(&page, "storage free").contains("This would free"));
     let stored = |home: &Home| home.server.json("storage usage")["domains"][0]["bytes_stored"].as_u64().unwrap();
@@ -169,6 +178,8 @@ fn the_server_is_rebuilt(home: &mut Home) {
     }
     let desk = home.visitor.get("/fleet/desk").is(200, &["has not come back"]).body;
     assert!(!desk.contains("value=\"verify\"") && !desk.contains("value=\"backup\""), "{desk}");
+    let storage = text_of(&home.await_page("/storage", &["--adopt", "must wait"]));
+    assert!(!storage.contains("copy run") && !storage.contains("turn pruning on"), "{storage}");
     home.visitor.post("/storage/free", "action=enable").is(400, &["must wait"]);
     home.household.machine("laptop").json("backup");
     assert!(!text_of(&home.await_page("/fleet", &["Replace desk"])).contains("Replace laptop"));

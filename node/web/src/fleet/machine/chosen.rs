@@ -1,7 +1,7 @@
 //! The machine that the address of a page names.
 
 use actors_client::LocalLink;
-use node_admin::policy::server_grant;
+use node_admin::{client::lockout::unsaved_kit_warning, policy::server_grant};
 use node_session::lookup::clients;
 use protocol::{
     ids::ClientId,
@@ -17,9 +17,10 @@ use crate::{
     error::PageError,
     fleet::{
         FleetState,
-        widgets::{safe_text, with_query},
+        widgets::{machine_advice, machine_needs_sudo, safe_text, with_query},
         with_page_timeout,
     },
+    page::MessageHtml,
 };
 
 /// A machine, with its names for pages and for commands.
@@ -79,6 +80,12 @@ impl ChosenMachine {
     pub(crate) fn has_recovery_key(&self) -> bool {
         let has_accepted = self.client.custody().is_some_and(|custody| custody.escrow.is_some());
         has_accepted && self.client.health().as_ref().is_some_and(control::escrow::has_recovery_key)
+    }
+
+    /// The warning that the machine may have the only keys to its backups.
+    pub(crate) fn kit_warning(&self) -> Option<MessageHtml> {
+        let needs_sudo = machine_needs_sudo(&self.client.health().unwrap_or_default());
+        Some(MessageHtml::new(&machine_advice(&unsaved_kit_warning(&self.client)?, needs_sudo)))
     }
 
     /// The path of the machine's page with `suffix` appended, without the site's prefix.

@@ -18,7 +18,11 @@ use super::chosen::ChosenMachine;
 use crate::{
     command::CommandLine,
     error::PageError,
-    fleet::{FleetState, SharedFleet, with_page_timeout, with_timeout},
+    fleet::{
+        FleetState, SharedFleet,
+        widgets::{machine_advice, machine_needs_sudo},
+        with_page_timeout, with_timeout,
+    },
     page::{ActionNotice, MessageHtml, NoticeToken, PageContext, render},
 };
 
@@ -86,7 +90,9 @@ impl LockoutPage {
         let preview = with_timeout(PREVIEW_TIMEOUT, lockout.preview(&fleet.session)).await?;
 
         self.steps = preview.steps;
-        self.warnings = preview.warnings.iter().map(|warning| MessageHtml::new(warning)).collect();
+        let needs_sudo = machine_needs_sudo(&self.machine.client.health().unwrap_or_default());
+        self.warnings =
+            preview.warnings.iter().map(|warning| MessageHtml::new(&machine_advice(warning, needs_sudo))).collect();
         self.exact_time = good_until.map(|time| time.to_string()).unwrap_or_default();
         self.command = lockout_command(&self.page, &self.machine, good_until);
         Ok(())

@@ -8,7 +8,11 @@ use axum::{
     extract::{Path, Query, State},
     response::{IntoResponse as _, Redirect, Response},
 };
-use control::orders::check_restore_path;
+use control::{
+    health::can_restore_last_good,
+    orders::check_restore_path,
+    snapshots::{Moment, has_earlier_good_state},
+};
 use node_admin::order::parse_restore_source;
 use node_host::text::safe_path;
 use node_session::{command, error::CliError};
@@ -43,6 +47,8 @@ struct OrderRestorePage {
     /// The age of the snapshot, if the form names one.
     taken: Option<RelativeTime>,
     has_snapshots: bool,
+    /// Whether the form names no snapshot, and the newest ones are from after a loss.
+    is_after_loss: bool,
     is_absent_server: bool,
     may_order: bool,
     /// The step that would make the machine carry an order out, if it would refuse one now.
@@ -108,18 +114,32 @@ impl OrderRestorePage {
         if snapshot.is_none() && !form.snapshot.is_empty() {
             return Err(PageError::not_found("this machine has no such snapshot"));
         }
-        let address = snapshot.map_or_else(|| "latest".into(), |snapshot| snapshot.id.short());
         let health = machine.client.health().unwrap_or_default();
         let needs_sudo = machine_needs_sudo(&health);
+        let is_after_loss = snapshot.is_none() && has_earlier_good_state(&snapshots);
+        let has_last_good = can_restore_last_good(health.report.as_ref().map(|(_, report)| report));
+        let by_id = if is_after_loss && !has_last_good {
+            Moment::LastGood.newest_of_each_series(&snapshots).last().copied()
+        } else {
+            snapshot
+        };
+        let address = by_id.map_or_else(|| "latest".into(), |snapshot| snapshot.id.short());
+        let mut command = CommandLine::new("restore").with_sudo(needs_sudo).arg(address).arg("restored");
+        if is_after_loss && by_id.is_none() {
+            command = command.option("--at", "last-good");
+        }
+        // An order cannot name the last good state, and `latest` would restore the damaged files.
+        let obstacle = obstacle(&health).or(is_after_loss.then_some("choose a held snapshot on the machine's page."));
         Ok(Self {
+            is_after_loss,
             taken: snapshot.map(|snapshot| RelativeTime::new(snapshot.taken_at(), fleet.now())),
             has_snapshots: !snapshots.is_empty(),
             is_absent_server: machine.is_absent_server(fleet).await,
             may_order: may_order_restore(&page) && !machine.client.revoked,
-            obstacle: obstacle(&health).map(|step| MessageHtml::new(&machine_advice(step, needs_sudo))),
+            obstacle: obstacle.map(|step| MessageHtml::new(&machine_advice(step, needs_sudo))),
             needs_sudo,
             is_not_back: health.is_awaited_since_rebuild(),
-            command: CommandLine::new("restore").with_sudo(needs_sudo).arg(address).arg("restored"),
+            command,
             error: None,
             form,
             page,

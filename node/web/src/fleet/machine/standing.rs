@@ -8,7 +8,7 @@ use node_admin::client::summary;
 use node_host::human;
 use node_session::render::{activity, check};
 use protocol::{
-    replicated::IssueKind,
+    replicated::{HealthIssue, IssueKind, Severity},
     time::UnixMillis,
     wire::{ClientStatus, Health},
 };
@@ -26,9 +26,11 @@ pub(crate) struct JudgedMachine<'a> {
     pub(crate) gap: Option<ProtectionGap>,
 }
 
-/// The reason why a machine is not called protected, although it has a good snapshot and no critical issue.
+/// The reason why a machine is not called protected, even if it has a good snapshot and no critical issue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProtectionGap {
+    /// Its keys are revoked, and it waits for a replacement.
+    LockedOut,
     /// It has not come back since a rebuild, and may be lost.
     NotBack,
     /// It has neither a saved kit nor a recovery key, so its backups would be lost with it.
@@ -37,6 +39,9 @@ pub(crate) enum ProtectionGap {
 
 impl ProtectionGap {
     fn of(client: &ClientStatus, health: &Health, verdict: &MachineVerdict) -> Option<Self> {
+        if verdict.is_locked_out {
+            return Some(Self::LockedOut);
+        }
         if verdict.is_not_back {
             return Some(Self::NotBack);
         }
@@ -53,6 +58,7 @@ pub(crate) struct MachineSummaryView {
     pub(crate) tags: Vec<String>,
     pub(crate) badge: StatusBadge,
     pub(crate) is_silenced: bool,
+    pub(crate) is_locked_out: bool,
     pub(crate) last_good: RelativeTime,
     pub(crate) next_run: RelativeTime,
     /// The backup that is running or waiting.
@@ -81,7 +87,7 @@ impl<'a> JudgedMachine<'a> {
         let gap = ProtectionGap::of(client, &health, &verdict);
         if gap.is_some() {
             verdict.is_protected = false;
-            verdict.grade = HealthGrade::Warning;
+            verdict.grade = verdict.grade.min(HealthGrade::Warning);
         }
         Self { client, health, verdict, gap }
     }
@@ -90,9 +96,17 @@ impl<'a> JudgedMachine<'a> {
         self.health.report.as_ref().and_then(|(_, report)| report.paused).is_some_and(|until| until > now)
     }
 
+    /// Whether a hold for replaced data is its problem, and it is not locked out yet.
+    fn may_have_ransomware(&self) -> bool {
+        let is_replaced = |issue: &HealthIssue| issue.kind == IssueKind::Held && issue.severity == Severity::Critical;
+        self.gap.is_none() && self.verdict.grade == HealthGrade::Critical && self.health.issues.iter().any(is_replaced)
+    }
+
     fn badge(&self) -> StatusBadge {
         let verdict = &self.verdict;
         let word = match verdict.grade {
+            _ if verdict.is_locked_out => "locked out",
+            _ if self.may_have_ransomware() => "possible ransomware",
             _ if self.gap == Some(ProtectionGap::NotBack) => "not back",
             _ if self.gap == Some(ProtectionGap::KeysUnsaved) && verdict.issues.is_empty() => "no recovery kit",
             HealthGrade::New => "no backup yet",
@@ -108,7 +122,7 @@ impl<'a> JudgedMachine<'a> {
     }
 
     fn next_backup(&self, now: UnixMillis) -> RelativeTime {
-        if self.is_paused(now) && self.client.lease.is_none() {
+        if self.is_paused(now) && self.client.lease.is_none() && !self.verdict.is_locked_out {
             RelativeTime::or_placeholder(None, now, "paused")
         } else {
             RelativeTime::or_placeholder(None, now, &activity::next_backup(self.client, now))
@@ -137,6 +151,7 @@ impl<'a> JudgedMachine<'a> {
             tags: self.health.tags.iter().map(|tag| safe_text(tag)).collect(),
             badge: self.badge(),
             is_silenced: verdict.is_silenced,
+            is_locked_out: verdict.is_locked_out,
             last_good: RelativeTime::or_placeholder(
                 verdict.last_good.time(),
                 now,
@@ -180,7 +195,7 @@ pub(crate) fn fleet_headline(
 /// Says how many machines are protected, followed by a clause for each group that is late, has a problem or is not
 /// scheduled. `coverage` is `None` if the orchestrators are too old to report health.
 fn coverage_sentence(coverage: Option<FleetCoverage>, machines: &[JudgedMachine<'_>]) -> String {
-    let Some(FleetCoverage { protected, total, with_issues, critical, late, manual, .. }) = coverage else {
+    let Some(FleetCoverage { protected, total, with_issues, manual, .. }) = coverage else {
         return "Upgrade the orchestrators to see the health of the machines".into();
     };
     if total == 0 {
@@ -198,14 +213,21 @@ fn coverage_sentence(coverage: Option<FleetCoverage>, machines: &[JudgedMachine<
         }
     };
     let count_of = |gap| machines.iter().filter(|machine| machine.gap == Some(gap)).count() as u64;
+    let critical = machines.iter().filter(|machine| machine.gap.is_none() && machine.verdict.is_critical());
+    let late = critical.clone().filter(|machine| machine.verdict.grade == HealthGrade::Late).count() as u64;
+    let attacked = critical.clone().filter(|machine| machine.may_have_ransomware()).count() as u64;
+    let critical = critical.count() as u64;
+    let locked_out = count_of(ProtectionGap::LockedOut);
     let not_back = count_of(ProtectionGap::NotBack);
     let unsaved = count_of(ProtectionGap::KeysUnsaved);
     let mut groups = vec![
+        (attacked, "may have ransomware", "may have ransomware"),
         (late, "is late", "are late"),
-        (critical - late, "has a serious problem", "have serious problems"),
+        (critical - late - attacked, "has a serious problem", "have serious problems"),
+        (locked_out, "is locked out", "are locked out"),
         (not_back, "has not come back", "have not come back"),
         (unsaved, "has no recovery kit", "have no recovery kit"),
-        (total - protected - critical - not_back - unsaved, "has no backup yet", "have no backup yet"),
+        (total - protected - critical - locked_out - not_back - unsaved, "has no backup yet", "have no backup yet"),
         (manual, "is not scheduled", "are not scheduled"),
     ];
     if protected == total {

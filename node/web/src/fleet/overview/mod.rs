@@ -209,7 +209,9 @@ impl OverviewPage {
         let mut machines: Vec<JudgedMachine<'_>> = clients.iter().map(JudgedMachine::new).collect();
         let cluster_issues = cluster.map(|cluster| &cluster.cluster_issues);
         let (headline, tone) = fleet_headline(&machines, cluster_issues);
-        let awaited = machines.iter().filter(|machine| machine.health.is_awaited_since_rebuild());
+        let awaited = machines
+            .iter()
+            .filter(|machine| machine.health.is_awaited_since_rebuild() && !machine.verdict.is_locked_out);
         let not_back_count = awaited.clone().count();
         let not_back = awaited.take(NOT_BACK_MAX).map(|machine| machine.facts(now)).collect();
         let missing = missing::find(&page, clients, &machines, cluster);

@@ -79,7 +79,11 @@ fn every_kind_of_issue_is_shown_and_a_critical_one_is_never_green() {
         }
         let failing = [client("a", Some(NOW), Some((kind.name(), Severity::Critical)))];
         let page = overview(&failing, Some(&ClusterHealth::default()));
-        let word = if kind == IssueKind::NoKit { "no recovery kit" } else { kind.name() };
+        let word = match kind {
+            IssueKind::NoKit => "no recovery kit",
+            IssueKind::Held => "possible ransomware",
+            _ => kind.name(),
+        };
         let badge = format!("badge critical\">{}<", crate::fleet::widgets::to_label(word));
         assert!(page.tone == "critical" && page.render().unwrap().contains(&badge), "{kind}");
     }
@@ -100,6 +104,12 @@ fn the_headline_accounts_for_every_machine() {
     assert_eq!(
         sentence(&[&good, &warned, &late, &late, &new]),
         ("2 of 5 machines are protected; 2 are late; 1 has no backup yet".into(), "critical")
+    );
+    let attacked = client("h", Some(NOW), Some(("held", Severity::Critical)));
+    let damaged = client("i", Some(NOW), Some(("damaged", Severity::Critical)));
+    assert_eq!(
+        sentence(&[&attacked, &damaged]),
+        ("0 of 2 machines are protected; 1 may have ransomware; 1 has a serious problem".into(), "critical")
     );
     let unsaved = client("e", Some(NOW), Some(("no_kit", Severity::Info)));
     assert_eq!(

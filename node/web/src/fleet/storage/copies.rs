@@ -1,5 +1,7 @@
 //! The state of a storage's copies, and the button that updates a disk.
 
+use std::time::Duration;
+
 use axum::{
     Form,
     extract::{Query, State},
@@ -27,6 +29,10 @@ use crate::{
     },
     page::PageContext,
 };
+
+/// A requested round is looked up at most this many times, until it has begun or has failed.
+const START_POLLS: usize = 50;
+const START_POLL_DELAY: Duration = Duration::from_millis(200);
 
 /// One copy, on the storage page and on the fleet page.
 pub(crate) struct CopyRow {
@@ -153,7 +159,7 @@ pub(crate) struct UpdateCopyForm {
     copy: String,
 }
 
-/// Asks for a round, and does not wait for it. The storage page follows its progress.
+/// Asks for a round, and waits only for its start. The storage page follows its progress.
 pub(crate) async fn update(
     State(fleet): SharedFleet,
     page: PageContext,
@@ -166,8 +172,25 @@ pub(crate) async fn update(
     let found = storage.and_then(|storage| Some((storage, storage.copies.iter().find(|copy| copy.name == form.copy)?)));
     let (storage, copy) = found.ok_or_else(|| PageError::not_found("there is no such copy"))?;
 
-    operator.call(RunCopy { repository: storage.repository, slot: copy.slot, request: CopyRequest::default() }).await?;
+    let number = operator
+        .call(RunCopy { repository: storage.repository, slot: copy.slot, request: CopyRequest::default() })
+        .await?;
+    let mut failure = None;
+    for _ in 0..START_POLLS {
+        let state = with_page_timeout(operator.location_state(storage.repository, copy.slot)).await?;
+        if state.answered >= number || state.progress.is_some() {
+            failure = state.answer.filter(|_| state.answered >= number);
+            break;
+        }
+        fleet.session.env().clock.sleep(START_POLL_DELAY).await;
+    }
     fleet.invalidate_health();
+    if let Some(why) = failure {
+        let is_unplugged = classify_outage(&why) == OutageCause::ConnectFailed;
+        let why = if is_unplugged { "its disk is unplugged" } else { &why };
+        let step = if is_unplugged { "Plug the disk in, and try again." } else { "Fix that, and try again." };
+        return Err(PageError::invalid(format!("the copy {} was not updated: {why}", copy.name)).hint(step));
+    }
     let text = format!("Updating {}. Leave the disk plugged in until Copies calls it complete.", safe_text(&copy.name));
     let command = page.operator_command("storage copy run").arg(&copy.name);
     Ok(page.redirect_with_result(&with_query("/storage", &[("storage", &query.storage)]), text, command))

@@ -9,6 +9,7 @@ use axum::{
     extract::{Query, State},
     response::{IntoResponse as _, Redirect, Response},
 };
+use control::prune::CANCELLED_BY_ADMIN;
 use node_admin::storage::FreeSpacePreview;
 use node_host::human;
 use node_session::storage::pruning::is_archive;
@@ -138,6 +139,8 @@ struct PlanView {
     measured: RelativeTime,
     /// The size, the action and the loss of each step.
     steps: Vec<(String, String, String)>,
+    /// The state of each unfinished backup, and the steps that give it up.
+    unfinished: Vec<(String, Vec<String>)>,
     /// The size that the button frees.
     prunable: Option<String>,
     /// Whether the measurement has counted on repacking, which the button leaves out.
@@ -193,6 +196,7 @@ impl FreeingState {
         Ok(Self::Planned(PlanView {
             measured: RelativeTime::new(measured, fleet.now()),
             steps: preview.steps.into_iter().map(step_row).collect(),
+            unfinished: preview.unfinished,
             prunable: preview.prunable.map(human::bytes),
             counts_repacking: preview.counts_repacking,
             is_surveyed,
@@ -213,7 +217,8 @@ pub(crate) async fn show(
     let usage = UsageByMachine::fetch(&fleet, &page, storage.repository, is_only, (&query.page, &href)).await?;
     let state = Box::pin(FreeingState::fetch(&fleet, &storage, cluster.as_deref())).await?;
     let idle = storage.domains.iter().filter(|domain| !domain.is_pruning);
-    let problems = idle.filter_map(|domain| domain.last.as_ref()?.problem.as_ref());
+    let problems =
+        idle.filter_map(|domain| domain.last.as_ref()?.problem.as_ref()).filter(|why| *why != CANCELLED_BY_ADMIN);
     let stops = problems.map(|why| MessageHtml::new(&format!("The last prune stopped early: {why}."))).collect();
     render(&FreeSpacePage {
         name: safe_text(&storage.name),

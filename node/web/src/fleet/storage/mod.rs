@@ -20,7 +20,7 @@ use node_admin::storage::prune::fetch_pruning;
 use node_host::human;
 use node_session::storage::pruning::{activity, lacks_schedule};
 use protocol::{
-    replicated::{PruneAction, Usage},
+    replicated::{IssueKind, PruneAction, Usage},
     time::UnixMillis,
     wire::{DomainPruning, GetCopies, StoragePruning},
 };
@@ -77,6 +77,8 @@ struct StoragePage {
     unplugged_command: Option<CommandLine>,
     /// Whether the fleet page has a row that turns pruning on.
     lacks_schedule: bool,
+    /// The reason why that row has no button.
+    prune_obstacle: Option<freeing::PruneObstacle>,
     has_retention: bool,
     is_scheduled: bool,
     domains: Vec<DomainPruningRow>,
@@ -206,7 +208,8 @@ fn equivalent_commands(page: &PageContext, storage: &StoragePruning) -> Vec<(&'s
 fn issues_about(page: &PageContext, storage_name: &str, cluster: &ClusterHealth) -> Vec<IssueView> {
     // A finding about a copy names it as `STORAGE/COPY`.
     let copy_prefix = format!("{storage_name}/");
-    let issues = cluster.cluster_issues.problems().chain(cluster.cluster_issues.warnings());
+    let unchecked_copies = cluster.cluster_issues.notes().filter(|note| note.kind == IssueKind::CopyLate);
+    let issues = cluster.cluster_issues.problems().chain(cluster.cluster_issues.warnings()).chain(unchecked_copies);
     issues
         .filter(|issue| issue.about == storage_name || issue.about.starts_with(&copy_prefix))
         .map(|issue| cluster.issue_view(page, issue))
@@ -244,12 +247,25 @@ pub(super) async fn show(
     let is_only = status.storages.len() == 1;
     let usage = UsageByMachine::fetch(&fleet, &page, storage.repository, is_only, (&selection.page, &href)).await?;
     let copies = copies.map(|copies| CopyRow::all(copies, health, fleet.now()));
-    let unplugged: Vec<&CopyRow> = copies.iter().flatten().filter(|copy| copy.unplugged.is_some()).collect();
+    // The issue of a late copy has its own command, which differs after a rebuild.
+    let found =
+        cluster.iter().flat_map(|cluster| cluster.cluster_issues.warnings().chain(cluster.cluster_issues.notes()));
+    let late: Vec<String> =
+        found.filter(|issue| issue.kind == IssueKind::CopyLate).map(|issue| issue.about.clone()).collect();
+    let is_late = |copy: &CopyRow| late.contains(&format!("{}/{}", storage.name, copy.name_in_form));
+    let unplugged: Vec<&CopyRow> =
+        copies.iter().flatten().filter(|copy| copy.unplugged.is_some() && !is_late(copy)).collect();
     let unplugged_command = match unplugged[..] {
         [] => None,
         [only] => Some(page.operator_command("storage copy run").arg(&only.name_in_form)),
         _ => Some(page.operator_command("storage copy run").arg("NAME")),
     };
+
+    let lacks_schedule = cluster.as_ref().is_some_and(|cluster| lacks_schedule(&status, storage, &cluster.records));
+    let mut prune_obstacle = None;
+    if let (true, Some(cluster), Some(health)) = (lacks_schedule, &cluster, health) {
+        prune_obstacle = freeing::prune_obstacle(cluster, health, None, &with_page_timeout(operator.clients()).await?);
+    }
 
     let others = status.storages.iter().filter(|other| other.repository != storage.repository);
     let usages: Vec<&Usage> = storage.domains.iter().filter_map(|domain| domain.usage.as_ref()).collect();
@@ -268,7 +284,8 @@ pub(super) async fn show(
         chart: SpaceChart::new(&history),
         usage,
         unplugged_command,
-        lacks_schedule: cluster.as_ref().is_some_and(|cluster| lacks_schedule(&status, storage, &cluster.records)),
+        lacks_schedule,
+        prune_obstacle,
         has_retention: status.has_retention,
         is_scheduled: storage.schedule.is_some(),
         domains: storage.domains.iter().map(DomainPruningRow::new).collect(),

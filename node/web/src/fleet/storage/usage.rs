@@ -4,6 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use askama::Template;
 use node_host::human;
+use node_session::render::activity;
 use protocol::{
     ids::{ClientId, RepositoryId},
     time::UnixMillis,
@@ -22,6 +23,8 @@ use crate::{
 
 /// The period over which growth is summed.
 const GROWTH_DAYS: u64 = 7;
+/// The most paused machines that are named.
+const PAUSED_MAX: usize = 3;
 
 #[derive(Default)]
 struct MachineUsage {
@@ -31,6 +34,8 @@ struct MachineUsage {
     shared: u64,
     added: u64,
     quota: Option<u64>,
+    /// Whether it is paused. Nobody knows what a backup had uploaded when a pause stopped it.
+    is_paused: bool,
 }
 
 pub(super) struct MachineUsageRow {
@@ -51,8 +56,10 @@ pub(super) struct UsageByMachine {
     base: String,
     rows: Vec<MachineUsageRow>,
     pager: TablePager,
-    /// The machine that has added the most, if any has added something.
+    /// The machine that has added the most, if any has added something and no paused one may have added more.
     pub(super) fastest_growing: Option<MachineUsageRow>,
+    /// The first paused machines.
+    pub(super) paused: Vec<MachineUsageRow>,
 }
 
 impl MachineUsageRow {
@@ -83,7 +90,8 @@ async fn fetch_usage(
     for measured in with_page_timeout(operator.usage(repository)).await? {
         let shared = measured.usage.shared;
         let bytes = measured.usage.own.saturating_add(shared);
-        let usage = MachineUsage { name: measured.name, bytes, shared, added: 0, quota: measured.quota };
+        let usage =
+            MachineUsage { name: measured.name, bytes, shared, quota: measured.quota, ..MachineUsage::default() };
         machines.insert(measured.client, usage);
     }
 
@@ -91,14 +99,19 @@ async fn fetch_usage(
     let from = UnixMillis(until.0.saturating_sub(GROWTH_DAYS * 86_400_000));
     for reported in with_page_timeout(operator.report(ReportPeriod { from, until })).await?.machines.items {
         // A backup that fills the disk never finishes, so its uploads count too.
-        let running = reported.health.and_then(|health| health.running());
+        let health = reported.health.unwrap_or_default();
+        let running = health.running();
+        let is_paused = activity::paused_until(&health).is_some_and(|end| end > until);
         let added = reported.bytes_added.max(running.map_or(0, |backup| backup.uploaded));
-        if is_only_storage && (reported.bytes > 0 || added > 0) {
+        if is_only_storage && (reported.bytes > 0 || added > 0 || is_paused) {
             let usage = machines.entry(reported.client).or_default();
             usage.name = reported.name;
             usage.bytes = reported.bytes;
         }
-        machines.entry(reported.client).and_modify(|usage| usage.added = added);
+        machines.entry(reported.client).and_modify(|usage| {
+            usage.added = added;
+            usage.is_paused = is_paused;
+        });
     }
     Ok(machines)
 }
@@ -116,12 +129,15 @@ impl UsageByMachine {
         machines.sort_by_key(|(_, usage)| Reverse(usage.bytes));
         let largest = machines.first().map_or(0, |(_, usage)| usage.bytes);
         let pager = TablePager::new(machines.len(), requested_page, href);
-        let growing = machines.iter().filter(|(_, usage)| usage.added > 0);
+        let paused = machines.iter().filter(|(_, usage)| usage.is_paused);
+        let growing = machines.iter().filter(|(_, usage)| usage.added > 0).max_by_key(|(_, usage)| usage.added);
+        let growing = growing.filter(|(fastest, _)| paused.clone().all(|(client, _)| client == fastest));
         let row = |machine| MachineUsageRow::new(machine, largest);
         Ok(Self {
             base: page.base.clone(),
             rows: machines[pager.range.clone()].iter().map(row).collect(),
-            fastest_growing: growing.max_by_key(|(_, usage)| usage.added).map(row),
+            fastest_growing: growing.map(row),
+            paused: paused.take(PAUSED_MAX).map(row).collect(),
             pager,
         })
     }
