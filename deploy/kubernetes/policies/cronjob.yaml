@@ -28,10 +28,10 @@ spec:
                 - -ec
                 - |
                   umask 077
-                  mkdir /state/home
+                  mkdir -p /state/home /state/policies/domain /state/policies/tag /state/policies/client
                   cp /secret/* /state/home
                   cd /files
-                  for key in *; do install -D -m 600 "$key" "/state/policies/${key/_//}"; done
+                  for key in *; do cp "$key" "/state/policies/${key/_//}"; done
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
