@@ -18,7 +18,11 @@ use node_session::{
     storage::storages,
     terminal::{json_help, output::CommandOutput},
 };
-use protocol::{failure::Failure, record::Orchestrator, wire::NodeStatus};
+use protocol::{
+    failure::Failure,
+    record::{Orchestrator, StorageFlag},
+    wire::NodeStatus,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -177,7 +181,7 @@ async fn add(session: &OperatorSession, args: &OrchestratorAddArgs, output: Comm
         ));
     }
     if let Some(removed) = &changed.replaced {
-        output.note(&credential_advice(removed));
+        output.note(&credential_advice(session, removed).await);
     }
     Ok(())
 }
@@ -266,7 +270,7 @@ async fn remove(
         voters,
     };
     output.result(report, || format!("Removed {name}. {}", cluster_size_text(voters)));
-    output.note(&credential_advice(leaving));
+    output.note(&credential_advice(session, leaving).await);
     if quorum::tolerated_failures(voters) == 0 {
         output.note("Note: With fewer than three orchestrators, backups stop while any one of them is down.");
     }
@@ -277,7 +281,13 @@ fn cluster_size_text(voters: usize) -> String {
     format!("The cluster now has {}.", human::counted(voters as u64, "voting orchestrator"))
 }
 
-fn credential_advice(removed: &Orchestrator) -> String {
+async fn credential_advice(session: &OperatorSession, removed: &Orchestrator) -> String {
+    let all_storages = storages(session).await.unwrap_or_default();
+    let locations: Vec<_> = all_storages.iter().flat_map(|storage| storage.locations()).collect();
+    if !locations.is_empty() && locations.iter().all(|location| location.storage.has_flag(StorageFlag::Role)) {
+        let name = text::escape_controls(&removed.name);
+        return format!("The old {name} has no storage key, but its machine can use the role until you withdraw that.");
+    }
     format!(
         "{} still has the storage credentials. If its disk may be in other hands, create new credentials at the \
          storage and set them with {}.",
