@@ -80,7 +80,7 @@ pub fn unreachable(storage: &str, outage: OutageCause, error: &str, is_built_in:
             waits.error(error).step("Check that the right disk or bucket is at its address.")
         }
         OutageCause::CredentialRefused => waits.error(error).step(adopt),
-        OutageCause::NoRoleCredential => waits.error(error).step(check_role_advice("the orchestrators")),
+        OutageCause::NoRoleCredential => waits.error(error).step(check_role_advice()),
         OutageCause::TimedOut | OutageCause::ConnectFailed | OutageCause::Other => {
             waits.error(error).step(check_storage_advice(storage, None))
         }
@@ -116,7 +116,7 @@ pub fn with_promotion(unreachable: &HealthIssue, copy: &str, as_of: &str, is_inc
 
 pub fn partly_unreachable(storage: &str, orchestrators: &str, error: &str) -> HealthIssue {
     let step = match classify_outage(error) {
-        OutageCause::NoRoleCredential => check_role_advice(orchestrators),
+        OutageCause::NoRoleCredential => check_role_advice(),
         _ => format!("Check the network of {orchestrators}."),
     };
     ProblemText::new(format!("The storage {storage} is unreachable from {orchestrators}."))
@@ -251,16 +251,14 @@ pub fn renewal_fails(
         None if has_credential => format!("The credential for the {subject} cannot be renewed."),
         None => format!("This orchestrator has no credential for the {subject}."),
     };
-    ProblemText::new(headline)
-        .error(error)
-        .step(check_role_advice("this orchestrator"))
-        .into_issue(IssueKind::Credential)
+    ProblemText::new(headline).error(error).step(check_role_advice()).into_issue(IssueKind::Credential)
 }
 
-fn check_role_advice(orchestrators: &str) -> String {
+fn check_role_advice() -> String {
     with_details(
-        &format!("Check the [[bucket_role]] in the configuration of {orchestrators}, and its provider."),
-        "Work continues by itself when the provider is back. Only a change of the configuration needs a restart.",
+        "Check [[bucket_role]] and its provider.",
+        "That section is in each orchestrator's configuration, and a change of it needs a restart. Work continues by \
+         itself when the provider is back.",
     )
 }
 

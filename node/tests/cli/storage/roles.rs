@@ -48,7 +48,7 @@ pub fn advice_cures_a_missing_role_and_an_absent_provider() {
     let added = fleet.add_storage("main", &["--adopt", "--use-role"]).well();
     assert!(added["warnings"].to_string().contains("has no [[bucket_role]]"), "{added}");
     assert!(fleet.operator(&["storage", "list"]).well().to_string().contains("\"role\""));
-    Issue::of_cluster(&fleet, "credential").advice("has no [[bucket_role]]").says("Check the [[bucket_role]]");
+    Issue::of_cluster(&fleet, "credential").advice("has no [[bucket_role]]").says("Check [[bucket_role]]");
 
     configure_role(&mut fleet);
     let issue = Issue::of_cluster(&fleet, "credential");
