@@ -928,7 +928,13 @@ async fn directories_that_others_may_have_exchanged_keep_their_permissions() {
     world.files.change("/out/team", |metadata| (metadata.gid, metadata.mode) = (50, 0o2775));
     world.files.change("/out/team/private", |metadata| metadata.mode = 0o711);
     let outcome = world.restore_over(Some("/src/team/public"), "/out/team/private", OverwritePolicy::IfChanged).await;
-    assert_eq!((modes(&world)[0], outcome.problems.count), (0o711, 1), "{outcome:?}");
+    assert_eq!((modes(&world)[0], outcome.problems.count), (0o711, 0), "{outcome:?}");
+    // Nothing may be deleted in it, and the restore says so before it starts.
+    let mut job = world.restore_job(Some("/src/team/public"), "/out/team/private");
+    job.options.overwrite = OverwritePolicy::IfChanged;
+    job.options.is_followed_by_deletion = true;
+    let refusal = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap_err();
+    assert!(refusal.full_message().contains("add --trust-directories"), "{refusal:?}");
 }
 
 #[tokio::test]
