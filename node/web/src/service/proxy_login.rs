@@ -76,17 +76,18 @@ impl LoginGate {
             return Ok(());
         }
 
+        // The throttle comes second, because a proxy sends its old password until it is restarted.
         let source = GuessSource::of_address(address);
-        let now = self.env.clock.monotonic();
-        let admitted = self.login_throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(&source, now);
-        if let Err(wait) = admitted {
-            return Err(PageError {
-                status: StatusCode::TOO_MANY_REQUESTS,
-                ..not_signed_in(wait_message("passwords", wait))
-            });
-        }
         let matched_hash = if right_digest.is_none() { self.check_password(password.clone()).await? } else { None };
         let Some(hash) = matched_hash else {
+            let now = self.env.clock.monotonic();
+            let admitted = self.login_throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(&source, now);
+            if let Err(wait) = admitted {
+                return Err(PageError {
+                    status: StatusCode::TOO_MANY_REQUESTS,
+                    ..not_signed_in(wait_message("passwords", wait))
+                });
+            }
             tracing::warn!("wrong password from {address}");
             let change = command!("nuthatch web password").as_written();
             return Err(not_signed_in("The proxy has sent a wrong password.")
