@@ -48,10 +48,11 @@ pub async fn mint_gets(
     call.objects.iter().map(mint).collect()
 }
 
-/// A role may have no credential for a while, and another orchestrator may have one.
+/// A role may have no credential for a while, and another orchestrator may have one. The cause may quote a
+/// provider's output, so only admins see it.
 fn mint_failure(error: StoreError) -> Failure {
     match error {
-        StoreError::Unclear { .. } => Failure::retry(error.to_string()),
+        StoreError::Unclear { .. } => Failure::retry("this orchestrator has no credential for the storage at present"),
         _ => Failure::invalid(error.to_string()),
     }
 }

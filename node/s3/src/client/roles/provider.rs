@@ -13,7 +13,9 @@ use reqsign_aws_core::{
     AssumeRoleWithWebIdentityCredentialProvider, Credential, ECSCredentialProvider, IMDSv2CredentialProvider,
     ProcessCredentialProvider,
 };
-use reqsign_core::{CommandExecute, CommandOutput, Context, Error, FileRead, HttpSend, ProvideCredential as _};
+use reqsign_core::{
+    CommandExecute, CommandOutput, Context, Error, FileRead, HttpSend, ProvideCredential as _, time::Timestamp,
+};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::settings::{ProviderSettings, server_of};
@@ -132,7 +134,7 @@ impl ProviderServer {
         }
         if let Some(file) = &self.ca_file {
             let unusable = |reason: String| format!("{} cannot be used: {reason}", file.display());
-            let text = std::fs::read_to_string(file).map_err(|error| unusable(error.to_string()))?;
+            let text = read_text(file.clone()).await.map_err(|error| unusable(error.to_string()))?;
             server.ca_certificates = parse_certificates(text.as_bytes()).map_err(unusable)?;
         }
         let proxy = if self.may_use_proxy { HttpProxy::for_origin(&origin) } else { HttpProxy::NONE };
@@ -162,13 +164,13 @@ impl HttpSend for ProviderServer {
     }
 }
 
-/// The files and programs of this machine. A role's renewal has a thread of its own, so a read may block.
+/// The files and programs of this machine.
 #[derive(Debug)]
 struct ThisMachine;
 
 impl FileRead for ThisMachine {
     async fn file_read(&self, path: &str) -> Result<Vec<u8>, Error> {
-        let text = std::fs::read_to_string(path);
+        let text = read_text(path.into()).await;
         text.map(String::into_bytes).map_err(|error| Error::unexpected(format!("cannot read {path}: {error}")))
     }
 }
@@ -182,12 +184,30 @@ impl CommandExecute for ThisMachine {
         let (stdout, stderr) = tokio::join!(read_pipe(child.stdout.take()), read_pipe(child.stderr.take()));
         let status = child.wait().await.map_err(cannot_run)?;
         if status.success() {
+            check_expiration(&stdout)?;
             return Ok(CommandOutput { status: 0, stdout, stderr });
         }
         let complaint = String::from_utf8_lossy(&stderr);
         let last_line = complaint.trim().lines().next_back().unwrap_or("it printed no error");
         Err(Error::unexpected(format!("{program} has failed ({status}): {last_line}")))
     }
+}
+
+/// `reqsign` would take an expiry that it cannot parse for none, and tickets would then outlive the credential.
+fn check_expiration(output: &[u8]) -> Result<(), Error> {
+    let answer: serde_json::Value = serde_json::from_slice(output).unwrap_or_default();
+    match answer["Expiration"].as_str() {
+        Some(text) if text.parse::<Timestamp>().is_err() => {
+            Err(Error::unexpected(format!("its Expiration {text:?} is not a time such as 2030-01-01T12:00:00Z")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Reads a file on another thread, so that a hung mount cannot outlast `FETCH_TIMEOUT` unreported.
+async fn read_text(path: PathBuf) -> std::io::Result<String> {
+    #[allow(clippy::disallowed_methods, reason = "a role's renewal has a runtime of its own, and is not simulated")]
+    tokio::task::spawn_blocking(move || std::fs::read_to_string(path)).await?
 }
 
 /// Reads the start of a program's output, and closes the pipe. Output that breaks off fails to parse later.

@@ -65,7 +65,11 @@ impl BucketRoleSettings {
     /// Whether a location lies in the bucket, and below the prefix, that the role may be used for.
     pub(super) fn covers(&self, storage: &Storage) -> bool {
         let (Ok(allowed), Ok(wanted)) = (self.allowed_location(), BucketLocation::of(storage)) else { return false };
-        without_aws_region(&allowed.endpoint) == without_aws_region(&wanted.endpoint)
+        let endpoint = without_aws_region(&wanted.endpoint);
+        // A server that ignores the host name would take the first part of the prefix for the bucket.
+        let is_addressed_alike = allowed.virtual_host || !wanted.virtual_host || endpoint == AWS_ENDPOINT;
+        without_aws_region(&allowed.endpoint) == endpoint
+            && is_addressed_alike
             && allowed.bucket == wanted.bucket
             && wanted.key_prefix.starts_with(&allowed.key_prefix)
     }

@@ -132,6 +132,12 @@ fn a_role_covers_only_its_bucket_and_prefix() {
         let settings = parse(json!({ "bucket": allowed, "provider": "process", "command": "x" })).unwrap();
         assert_eq!(settings.covers(&storage_at(wanted)), is_covered, "{allowed} {wanted}");
     }
+
+    let bucket = "https://s3.example.org/backups";
+    let settings = parse(json!({ "bucket": bucket, "provider": "process", "command": "x" })).unwrap();
+    let mut in_host_name = storage_at(bucket);
+    in_host_name.virtual_host = true;
+    assert!(!settings.covers(&in_host_name));
 }
 
 #[tokio::test]
@@ -219,6 +225,9 @@ async fn a_process_gives_its_credential_or_its_last_complaint() {
         "Version": 1, "AccessKeyId": "A", "SecretAccessKey": "S", "SessionToken": "T", "Expiration": EXPIRATION,
     });
     assert_eq!(run(&format!("echo '{output}'")).await, expected());
+    output["Expiration"] = "2030-01-01T00:00:00".into();
+    assert!(run(&format!("echo '{output}'")).await.unwrap_err().contains("is not a time"));
+    output["Expiration"] = EXPIRATION.into();
     output["SecretAccessKey"] = "".into();
     assert_eq!(run(&format!("echo '{output}'")).await.unwrap_err(), "its command has returned no credential");
     let failed = run("echo secret; echo first >&2; echo sign in again >&2; exit 3").await;
