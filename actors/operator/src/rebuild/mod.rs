@@ -380,6 +380,11 @@ impl RecoveredCluster {
                 }
             }
         }
+        // The operator's role says nothing about the new orchestrators, so a storage with a key keeps that.
+        let has_key = lost_credential.is_some_and(|lost| !lost.is_role());
+        if credential.is_role() && has_key && self.moved_storage.is_none() {
+            return None;
+        }
         // The operator's credential replaces that of the lost orchestrators.
         let location = self.moved_storage.as_ref().unwrap_or(recorded).clone();
         self.secrets.insert(secret, committed(location, credential));

@@ -104,7 +104,7 @@ struct StartOverPlan<'a> {
 
 pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliError> {
     let mut storage = location::read_storage(&args.location.endpoint, &args.location.options, &args.name)?;
-    storage.set_flag(StorageFlag::Role, args.role.use_role);
+    storage.set_flag(StorageFlag::Role, args.role.use_role == Some(true));
     let keys = StorageKeys::read(&args.location.options, &args.provision)?;
     if args.start_over && !confirm_start_over(&storage, args.yes, output) {
         return Ok(());
@@ -165,12 +165,17 @@ async fn add_storage(
     // No bucket or key is created for a storage that cannot be added.
     let may_exist = args.adopt || args.start_over || args.refill;
     let existing = storages(session).await?;
-    if !may_exist && let Some(namesake) = existing.iter().find(|other| other.name == args.name) {
+    let namesake = existing.iter().find(|other| other.name == args.name);
+    if !may_exist && let Some(namesake) = namesake {
         return Err(name_taken(namesake));
+    }
+    // Otherwise the admin's own key, which was only meant for the test, would go to every orchestrator.
+    if args.role.keeps_role(&args.provision) && namesake.is_some_and(|known| known.has_flag(StorageFlag::Role)) {
+        storage.set_flag(StorageFlag::Role, true);
     }
 
     let (credential, created_key) = keys.prepare(&mut storage, &args.location.options, output).await?;
-    if let Some(lost) = existing.iter().find(|other| args.refill && other.name == args.name)
+    if let Some(lost) = namesake.filter(|_| args.refill)
         && session.operator.is_unmarked(&storage, &credential).await.unwrap_or(false)
         && let Err(refusal) = Box::pin(require_newest_copy(session, &args.home.path()?, lost)).await
     {
@@ -185,12 +190,13 @@ async fn add_storage(
         allow_archive: args.allow_archive,
     };
     let added = Box::pin(new_storage.add(session)).await;
-    if !args.refill {
+    if namesake.is_none() {
         return created_key.delete_on_failure(added, output).await;
     }
-    // A refill can fail after the cluster has received the key, which must then stay.
-    let added = added?;
-    await_ledger_backup(session, output).await;
+    let added = created_key.keep(added, output)?;
+    if args.refill {
+        await_ledger_backup(session, output).await;
+    }
     Ok(added)
 }
 

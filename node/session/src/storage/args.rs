@@ -23,9 +23,18 @@ pub struct ProvisionArgs {
 pub struct UseRoleArgs {
     /// Store no key: each orchestrator gets its credential from the `[[bucket_role]]` in its own configuration.
     ///
-    /// Your own credential only tests the bucket. --role-config implies this option.
-    #[arg(long, conflicts_with = "admin_credentials_file")]
-    pub use_role: bool,
+    /// Your own credential only tests the bucket. --role-config implies this option. --adopt keeps a role, unless you
+    /// give --use-role=no.
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes",
+          value_parser = crate::settings::units::parse_switch, conflicts_with = "admin_credentials_file")]
+    pub use_role: Option<bool>,
+}
+
+impl UseRoleArgs {
+    /// Whether a location that has a role keeps it. A key that is created for the cluster replaces the role.
+    pub fn keeps_role(&self, provision: &ProvisionArgs) -> bool {
+        self.use_role.is_none() && provision.admin_credentials_file.is_none()
+    }
 }
 
 /// A storage's address and credential.

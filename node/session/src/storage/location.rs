@@ -157,15 +157,22 @@ pub struct CreatedKey(Option<Box<NewKey>>);
 impl CreatedKey {
     /// Deletes the key if the storage was not added. After an unclear failure the cluster may use the key, so it stays.
     pub async fn delete_on_failure<T>(self, added: Result<T, CliError>, output: CommandOutput) -> Result<T, CliError> {
-        match (self.0, added.as_ref().err().map(|error| error.code)) {
-            (Some(key), Some(ErrorCode::Retry)) => output.note(&format!(
+        match (&self.0, &added) {
+            (Some(key), Err(error)) if error.code != ErrorCode::Retry => output.note(&key.delete().await),
+            _ => return self.keep(added, output),
+        }
+        added
+    }
+
+    /// Names the key after a failure, and never deletes it. It may have replaced the only key of a location in use.
+    pub fn keep<T>(self, updated: Result<T, CliError>, output: CommandOutput) -> Result<T, CliError> {
+        if let (Some(key), Err(_)) = (self.0, &updated) {
+            output.note(&format!(
                 "Warning: The cluster may have received the access key {}, so that was kept. Delete it once you have \
                  repeated this command successfully.",
                 key.credential.access_key
-            )),
-            (Some(key), Some(_)) => output.note(&key.delete().await),
-            _ => {}
+            ));
         }
-        added
+        updated
     }
 }

@@ -47,6 +47,8 @@ pub fn advice_cures_a_missing_role_and_an_absent_provider() {
     // The record alone turns no provider on, and the admin's key is not stored.
     let added = fleet.add_storage("main", &["--adopt", "--use-role"]).well();
     assert!(added["warnings"].to_string().contains("has no [[bucket_role]]"), "{added}");
+    // A later change of another setting stores no key either.
+    fleet.add_storage("main", &["--adopt"]).well();
     assert!(fleet.operator(&["storage", "list"]).well().to_string().contains("\"role\""));
     Issue::of_cluster(&fleet, "credential").advice("has no [[bucket_role]]").says("Check [[bucket_role]]");
 
@@ -67,4 +69,7 @@ pub fn advice_cures_a_missing_role_and_an_absent_provider() {
     restore.args(["restore", "latest", &fleet.file("target"), "--json", "--kit-file", &fleet.file("kit")]);
     run(restore.args(["--from-storage", &address("fleet")]).args(role_config)).well();
     fleet.assert_restored("source", "target");
+
+    fleet.add_storage("main", &["--adopt", "--use-role=no"]).well();
+    assert!(!fleet.operator(&["storage", "list"]).well().to_string().contains("\"role\""));
 }

@@ -159,6 +159,8 @@ pub struct NewCopy {
     pub(super) name: String,
     storage: Option<String>,
     pub(super) adopt: bool,
+    /// Whether an adopted copy that has a role keeps it.
+    keeps_role: bool,
     settings: CopySettingsArgs,
 }
 
@@ -189,12 +191,12 @@ pub async fn run(args: CopyAddArgs, output: CommandOutput) -> Result<(), CliErro
         }
         (None, None) => {
             let mut copy = location::read_storage(&endpoint, &options, &name)?;
-            copy.set_flag(StorageFlag::Role, role.use_role);
+            copy.set_flag(StorageFlag::Role, role.use_role == Some(true));
             let keys = StorageKeys::read(&options, &provision)?;
             CopyTarget::Bucket(Box::new((copy, options, keys)))
         }
     };
-    let new_copy = NewCopy { name, storage, adopt, settings };
+    let new_copy = NewCopy { name, storage, adopt, keeps_role: role.keeps_role(&provision), settings };
     let (added, sheets_note) = OperatorSession::with(&home, async |session| {
         Ok((new_copy.add(session, &home_path, target, output).await?, super::outdated_sheets_note(session)))
     })
@@ -218,7 +220,7 @@ pub async fn run(args: CopyAddArgs, output: CommandOutput) -> Result<(), CliErro
 impl NewCopy {
     /// A copy of the only storage, with the default settings.
     pub fn new(name: &str) -> Self {
-        Self { name: name.into(), storage: None, adopt: false, settings: CopySettingsArgs::default() }
+        Self { name: name.into(), storage: None, adopt: false, keeps_role: true, settings: CopySettingsArgs::default() }
     }
 
     /// The existing copy with this name, which is to be updated.
@@ -283,12 +285,15 @@ impl NewCopy {
         {
             copy.ca_certificates.clone_from(&earlier.storage.ca_certificates);
         }
+        if self.keeps_role && earlier.as_ref().is_some_and(|earlier| earlier.storage.has_flag(StorageFlag::Role)) {
+            copy.set_flag(StorageFlag::Role, true);
+        }
         let (credential, created_key) = keys.prepare(&mut copy, &options, output).await?;
         // An adopted copy keeps its settings, unless it was on a remote.
         let kept_settings = earlier.map(|earlier| earlier.settings).filter(|settings| settings.remote().is_none());
         let settings = kept_settings.unwrap_or_default().with_write_cache(false);
         let added = Box::pin(self.test_and_submit(session, &storage, (copy, credential), settings, output)).await;
-        created_key.delete_on_failure(added, output).await
+        if self.adopt { created_key.keep(added, output) } else { created_key.delete_on_failure(added, output).await }
     }
 
     /// Returns the storage to copy, and with `--adopt` the copy to update. Names are unique in the cluster, so that the
