@@ -299,6 +299,7 @@ fn a_newer_disk_stops_the_rebuild_if_it_is_mounted_and_warns_a_recovery_if_it_re
     };
     assert!(known_is_compared("") && !known_is_compared("umount /mnt/usb &&"));
     server.machine.run(rebuild).well();
+    home.start_server();
 
     let add = format!("storage copy add {HOME_DISK} --dir /mnt/usb --any-dir --no-service --port 0");
     home.server_with(HOME_DISK).sh(&format!("nuthatch {add}"));
