@@ -106,7 +106,7 @@ impl<'a> JudgedMachine<'a> {
         let verdict = &self.verdict;
         let word = match verdict.grade {
             _ if verdict.is_locked_out => "locked out",
-            _ if self.may_have_ransomware() => "possible ransomware",
+            _ if self.may_have_ransomware() => "ransomware?",
             _ if self.gap == Some(ProtectionGap::NotBack) => "not back",
             _ if self.gap == Some(ProtectionGap::KeysUnsaved) && verdict.issues.is_empty() => "no recovery kit",
             HealthGrade::New => "no backup yet",

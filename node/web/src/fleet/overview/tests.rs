@@ -81,7 +81,7 @@ fn every_kind_of_issue_is_shown_and_a_critical_one_is_never_green() {
         let page = overview(&failing, Some(&ClusterHealth::default()));
         let word = match kind {
             IssueKind::NoKit => "no recovery kit",
-            IssueKind::Held => "possible ransomware",
+            IssueKind::Held => "ransomware?",
             _ => kind.name(),
         };
         let badge = format!("badge critical\">{}<", crate::fleet::widgets::to_label(word));

@@ -3,10 +3,11 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use askama::Template;
+use control::health::verdict::is_locked_out;
 use node_host::human;
-use node_session::render::activity;
 use protocol::{
     ids::{ClientId, RepositoryId},
+    replicated::IssueKind,
     time::UnixMillis,
     wire::ReportPeriod,
 };
@@ -101,7 +102,7 @@ async fn fetch_usage(
         // A backup that fills the disk never finishes, so its uploads count too.
         let health = reported.health.unwrap_or_default();
         let running = health.running();
-        let is_paused = activity::paused_until(&health).is_some_and(|end| end > until);
+        let is_paused = !is_locked_out(&health) && health.issues.iter().any(|issue| issue.kind == IssueKind::Paused);
         let added = reported.bytes_added.max(running.map_or(0, |backup| backup.uploaded));
         if is_only_storage && (reported.bytes > 0 || added > 0 || is_paused) {
             let usage = machines.entry(reported.client).or_default();
