@@ -176,7 +176,7 @@ async fn add_storage(
 
     let (credential, created_key) = keys.prepare(&mut storage, &args.location.options, output).await?;
     if let Some(lost) = namesake.filter(|_| args.refill)
-        && session.operator.is_unmarked(&storage, &credential).await.unwrap_or(false)
+        && !matches!(session.operator.is_unmarked(&storage, &credential).await, Ok(false))
         && let Err(refusal) = Box::pin(require_newest_copy(session, &args.home.path()?, lost)).await
     {
         return created_key.delete_on_failure(Err(refusal), output).await;

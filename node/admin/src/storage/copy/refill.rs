@@ -15,7 +15,7 @@ use protocol::{
 
 use super::local_disk::LocalCopyDisk;
 
-/// Fails if the newest copy is absent, and more snapshots would be listed again without it.
+/// Fails if the newest copies are absent, and more snapshots would be listed again without them.
 pub(in crate::storage) async fn require_newest_copy(
     session: &OperatorSession,
     home: &Path,
@@ -28,10 +28,18 @@ pub(in crate::storage) async fn require_newest_copy(
     }
     dated.sort_by_key(|(began, _)| *began);
     let copies: Vec<Location> = dated.into_iter().map(|(_, copy)| copy).collect();
-    let Some((newest, older)) = copies.split_last().filter(|(_, older)| !older.is_empty()) else { return Ok(()) };
+    let [_, .., newest] = copies.as_slice() else { return Ok(()) };
 
-    let with_newest = relisted(session, storage, &copies).await?;
-    if relisted(session, storage, older).await?.is_subset(&with_newest) || is_present(session, home, newest).await? {
+    // Any number of the newest copies may be lost, but none that is older than a connected one matters.
+    let with_all = relisted(session, storage, &copies).await?;
+    let mut depends_on_absent = false;
+    for (older_count, copy) in copies.iter().enumerate().skip(1).rev() {
+        if depends_on_absent || is_present(session, home, copy).await? {
+            break;
+        }
+        depends_on_absent = !relisted(session, storage, &copies[..older_count]).await?.is_subset(&with_all);
+    }
+    if !depends_on_absent {
         return Ok(());
     }
     let name = &newest.storage.name;

@@ -58,18 +58,23 @@ fn an_original_stands_in_after_a_refill_of_a_lost_primary() {
 
 #[test]
 #[ignore = "variation"]
-fn a_refill_does_not_count_on_a_newer_copy_that_may_be_lost() {
+fn a_refill_does_not_count_on_newer_copies_that_may_be_lost() {
     let mut sites = Sites::new();
     let (_, original) = rewrite_after_the_last_round(&mut sites);
     sites.far.kill();
     let fleet = &sites.fleet;
-    fs::create_dir(fleet.path("usb")).unwrap();
-    sites.copy(&format!("add usb --dir {} --any-dir --no-service --port 0", fleet.file("usb"))).well();
+    for disk in ["first", "second"] {
+        fs::create_dir(fleet.path(disk)).unwrap();
+        sites.copy(&format!("add {disk} --dir {} --any-dir --no-service --port 0", fleet.file(disk))).well();
+        fs::remove_dir_all(fleet.path(disk)).unwrap();
+    }
 
     fs::rename(fleet.path("storage/objects/buckets/bucket/fleet"), fleet.path("lost")).unwrap();
-    fs::remove_dir_all(fleet.path("usb")).unwrap();
-    fleet.add_storage("main", &["--refill"]).fails(1, "invalid", &["not connected", "copy remove usb --yes"]);
-    sites.copy("remove usb --yes").well();
+    for disk in ["second", "first"] {
+        let remove = format!("remove {disk} --yes");
+        fleet.add_storage("main", &["--refill"]).fails(1, "invalid", &["not connected", &remove]);
+        sites.copy(&remove).well();
+    }
     assert_eq!(fleet.add_storage("main", &["--refill"]).well()["unerased"][0], original);
 }
 
