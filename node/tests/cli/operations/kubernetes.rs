@@ -39,6 +39,10 @@ fn public_addresses_serve_the_adoption_are_unique_and_survive_a_replacement() {
     fleet.rooted(&["orchestrator", "add", &second(&two_url)]).well();
     fleet.rooted(&["cluster", "set-public", &one_url, "--orchestrator", "two"]).fails(1, "invalid", &["\"one\""]);
 
+    // Only a cluster of three can replace a member.
+    let (spare, _) = start_behind_ingress(&fleet, "spare", reserve_port());
+    fleet.rooted(&["orchestrator", "add", &format!("spare={}#{}", spare.said[0], spare.said[1])]).well();
+
     // The replacement has no tunnel at that address, so the command must say so.
     let waiting = &fleet.orchestrator.said;
     let third = format!("three={}#{}", waiting[0], waiting[1]);
@@ -56,7 +60,7 @@ fn in_pod(fleet: &Fleet, pod: &str, args: &[&str]) -> Done {
 fn runs_with_borrowed_keys_are_one_client_whose_keys_never_change() {
     let fleet = Fleet::ready();
     let source = fleet.file("source");
-    put(&fleet.path("source/file"), "data\n");
+    put(&fleet.path("source/file"), &"data\n".repeat(20_000));
     fleet.operator(&["policy", "set", "cluster", &format!("sources={source}"), "schedule=manual"]).well();
     let token = fleet.token(&["--uses", "2"]);
     fleet.enroll("volume", &token).well();
@@ -85,7 +89,7 @@ fn runs_with_borrowed_keys_are_one_client_whose_keys_never_change() {
     let checked = shown();
     assert_eq!(
         (&checked["passed_checks"][0]["bytes_read"], &checked["health"]),
-        (&json!(5), &json!("failing")),
+        (&json!(100_000), &json!("failing")),
         "{checked}"
     );
 
