@@ -143,3 +143,22 @@ fn a_scheduled_prune_that_never_finishes_is_reported_until_it_catches_up() {
     delete_batch(&mut ledger, false);
     assert!(!is_reported(&ledger));
 }
+
+#[test]
+fn a_stopped_prune_is_reported_unless_an_admin_has_cancelled_it() {
+    for (problem, is_reported) in [("a commit is unknown", true), (crate::prune::CANCELLED_BY_ADMIN, false)] {
+        let mut records = with_storage();
+        records.insert(record(ADMINS[0], 1, domain()));
+        let mut ledger = ledger();
+        back_up(&mut ledger, true);
+        enable_pruning(&mut ledger);
+        begin(&mut ledger).unwrap();
+        let run = ledger.dedup_state(&repository(1), &DOMAIN).unwrap().pruning().run_claim().unwrap();
+        let problem = Some(problem.into());
+        let finish = PruneStep::Finish { objects: 0, bytes: 0, is_recorded: true, more: false, problem };
+        step(&mut ledger, 1, run, finish).unwrap();
+
+        let storages = describe_storages((&records, &ledger), &Default::default(), UnixMillis(1));
+        assert_eq!(storages[0].issues.iter().any(|(_, issue)| issue.kind == IssueKind::Prune), is_reported);
+    }
+}
