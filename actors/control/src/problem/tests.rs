@@ -334,6 +334,9 @@ fn every_problem_is_short_and_has_at_most_one_command_before_the_fold() {
         let short = ProblemText::from(&backups::failed(PC, cause, Warning)).without_details();
         assert!(commands(&short) <= 1 && short.split_whitespace().count() <= WORDS_MAX, "{short}");
     }
+
+    let short = machines::locked_out(PC).without_details();
+    assert!(commands(&short) <= 1 && short.split_whitespace().count() <= WORDS_MAX, "{short}");
 }
 
 #[test]
