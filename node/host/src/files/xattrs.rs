@@ -22,26 +22,31 @@ use super::{
 const SMALL_BUFFER_BYTES: usize = 1 << 10;
 /// The longest list of names, and the longest value, that Linux hands out.
 const LARGE_BUFFER_BYTES: usize = 64 << 10;
-/// The ACLs, which are asked for by name if the attributes cannot be listed.
-const ACL_NAMES: &[u8] = b"system.posix_acl_access\0system.posix_acl_default";
+/// The attributes that decide who has access, which are asked for by name if the attributes cannot be listed.
+const ACCESS_CONTROL_NAMES: [&[u8]; 7] = [
+    b"security.NTACL",
+    b"security.SMACK64",
+    b"security.capability",
+    b"security.selinux",
+    b"system.nfs4_acl",
+    b"system.posix_acl_access",
+    b"system.posix_acl_default",
+];
 
 /// Reads the extended attributes, sorted by name, and returns the gravest failure with them. It stays within
 /// `XATTRS_BYTES_MAX`, because a file system may allow any amount.
 pub fn read(inode: &InodeFd<'_>) -> (Vec<Xattr>, Option<AttributeFailure>) {
     let mut failures = Vec::new();
-    let list = match with_growing_buffer(|buffer| inode.list_xattrs(buffer)) {
-        Ok(list) => list,
-        Err(error) if is_absent(error) || error == Errno::INVAL => Vec::new(),
+    let listing = with_growing_buffer(|buffer| inode.list_xattrs(buffer));
+    let names: BTreeSet<&[u8]> = match &listing {
+        // Some kernels list a label twice. In this order, labels and ACLs are the first to get the space.
+        Ok(list) => list.split(|byte| *byte == 0).collect(),
+        // A file system that cannot list attributes may still have ACLs.
         Err(error) => {
-            // There may be more names than fit into the longest list.
-            let is_too_long = [Errno::TOOBIG, Errno::RANGE].contains(&error);
-            let error: io::Error = if is_too_long { io::ErrorKind::FileTooLarge.into() } else { error.into() };
-            failures.push(AttributeKind::Xattr.failure(error));
-            ACL_NAMES.to_vec()
+            failures.extend(listing_failure(*error));
+            BTreeSet::from(ACCESS_CONTROL_NAMES)
         }
     };
-    // Some kernels list a label twice. In this order, labels and ACLs are the first to get the space.
-    let names: BTreeSet<&[u8]> = list.split(|byte| *byte == 0).collect();
 
     let mut xattrs = Vec::new();
     let mut total_bytes = 0;
@@ -51,6 +56,8 @@ pub fn read(inode: &InodeFd<'_>) -> (Vec<Xattr>, Option<AttributeFailure>) {
         match with_growing_buffer(|buffer| inode.get_xattr(name, buffer)) {
             // It may have been removed after the listing.
             Err(error) if is_absent(error) => {}
+            // Some file systems answer in this way for a name that they do not know.
+            Err(Errno::INVAL) if listing.is_err() => {}
             Err(error) => failures.push(attribute.failure(error)),
             Ok(value) => {
                 let xattr = Xattr { name: Blob(stored_name), value: Blob(value) };
@@ -64,6 +71,17 @@ pub fn read(inode: &InodeFd<'_>) -> (Vec<Xattr>, Option<AttributeFailure>) {
         }
     }
     (xattrs, failures.into_iter().min_by_key(|failure| (!failure.is_error(), failure.attribute)))
+}
+
+/// The loss that a failed listing causes. There is none if the file system has no list to give.
+fn listing_failure(error: Errno) -> Option<AttributeFailure> {
+    if is_absent(error) || error == Errno::INVAL {
+        return None;
+    }
+    // There may be more names than fit into the longest list.
+    let is_too_long = [Errno::TOOBIG, Errno::RANGE].contains(&error);
+    let error: io::Error = if is_too_long { io::ErrorKind::FileTooLarge.into() } else { error.into() };
+    Some(AttributeKind::Xattr.failure(error))
 }
 
 /// Whether an error of a read means that there is nothing to read.

@@ -93,6 +93,7 @@ fn refused_attribute_costs_no_content_and_is_reported_once() {
         chown(&file, Some(1001), Some(1001)).unwrap();
         tool("chmod", &["644", &file]);
         tool("setfattr", &["-n", "user.note", "-v", "kept", &file]);
+        tool("setfattr", &["-n", "security.NTACL", "-v", "private", &file]);
         tool("touch", &["-d", "2020-02-02", &file]);
         tool("chattr", &["+d", &file]);
         if FILES[..2].contains(&name) {
@@ -113,11 +114,14 @@ fn refused_attribute_costs_no_content_and_is_reported_once() {
             let again = fleet.client("a", &["backup", &source]);
             let problems = u64::from(matches!(of_backup, Error(_)));
             assert_eq!(again.json()["problems"], problems, "{view}: {again:?}");
-            let out = format!("from-{view}");
-            fleet.client("a", &["restore", &format!("latest:{source}"), &fleet.file(&out)]).well();
-            assert_contents(&fleet, &out);
-            assert_eq!(has_acl(&fleet, &format!("{out}/file2")), !view.starts_with("acl"), "{view}");
         }
+        let out = format!("from-{view}");
+        fleet.client("a", &["restore", &format!("latest:{source}"), &fleet.file(&out)]).well();
+        assert_contents(&fleet, &out);
+        let file = format!("{out}/file2");
+        assert_eq!(has_acl(&fleet, &file), !view.starts_with("acl"), "{view}");
+        let nt_acl = tool("getfattr", &["--only-values", "-n", "security.NTACL", &fleet.file(&file)]);
+        assert_eq!(nt_acl, "private", "{view}");
 
         let target = fleet.file(&format!("views/{view}/to-{view}"));
         assert_report(&command(&["restore", &local, &target]), of_restore, view);
