@@ -38,6 +38,18 @@ fn carried_over_files_do_not_count_as_read() {
 }
 
 #[test]
+fn lost_attributes_make_a_run_incomplete_and_add_no_unread_files() {
+    for (unread, expected) in [(0, 1), (1, 1), (2, 2)] {
+        let mut outcome = backup_outcome(1, unread);
+        for cause in ["denied", "broken"] {
+            let reason = format!("{}: {cause}", repo::PathProblem::LOST_XATTRS);
+            outcome.problems.add(protocol::path::Path::new("/file"), reason);
+        }
+        assert_eq!(outcome.run_counts().problems, expected, "{unread} unread");
+    }
+}
+
+#[test]
 fn each_kind_of_error_has_its_cause() {
     for (kind, cause) in [
         (RepoErrorKind::Retry, Cause::UNREACHABLE),

@@ -205,7 +205,8 @@ pub fn mostly_unread(client: &str, unread: u64, read: u64) -> HealthIssue {
 
 pub fn unread(client: &str, count: u64) -> HealthIssue {
     let headline = match count {
-        1 => "The last backup could not read a file, a directory or a disk.".to_owned(),
+        // A run that has only lost attributes reports one problem, however many files lack them.
+        1 => "The last backup could not read a file, a directory, a disk or an attribute.".to_owned(),
         _ => format!("The last backup could not read {count} files, directories or disks."),
     };
     file_errors(client, headline).into_issue(IssueKind::FileErrors)

@@ -92,7 +92,7 @@ impl DeviceRestore {
             files: 1,
             bytes: len,
             older_entries: older,
-            backup_problems: snapshot.manifest.stats.problems,
+            backup_problems: snapshot.content_problem_count(),
             torn_files: Vec::from_iter(is_torn.then(|| path.into())),
             ..RestoreOutcome::default()
         };

@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use protocol::{
     format::{
         commit::{CommitBody, CommitObject},
-        manifest::Manifest,
+        manifest::{Manifest, PathProblem},
         tree::Entry,
     },
     ids::{Sha256, SnapshotId},
@@ -57,6 +57,16 @@ impl Snapshot {
     /// Whether another program backed up its files. A rewritten backup is an import too, and has all that a backup records.
     pub fn is_foreign(&self) -> bool {
         self.commit.original_time().is_some() && self.manifest.original().is_none_or(|original| original.is_foreign)
+    }
+
+    /// The problems of its backup that concern only the attributes of stored files.
+    pub(crate) fn attribute_problems(&self) -> impl Iterator<Item = &PathProblem> {
+        self.manifest.problems.iter().filter(|problem| problem.is_about_attributes())
+    }
+
+    /// The number of items that its backup could not read, or stored while they changed.
+    pub(crate) fn content_problem_count(&self) -> u64 {
+        self.manifest.stats.problems.saturating_sub(self.attribute_problems().count() as u64)
     }
 
     /// The error of a path that is not in it.

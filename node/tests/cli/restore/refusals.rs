@@ -116,7 +116,8 @@ fn refused_attribute_costs_no_content_and_is_reported_once() {
             assert_eq!(again.json()["problems"], problems, "{view}: {again:?}");
         }
         let out = format!("from-{view}");
-        fleet.client("a", &["restore", &format!("latest:{source}"), &fleet.file(&out)]).well();
+        let restored = fleet.client("a", &["restore", &format!("latest:{source}"), &fleet.file(&out)]).well();
+        assert_eq!(restored["never_saved"], 0, "{view}");
         assert_contents(&fleet, &out);
         let file = format!("{out}/file2");
         assert_eq!(has_acl(&fleet, &file), !view.starts_with("acl"), "{view}");

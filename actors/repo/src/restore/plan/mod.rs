@@ -57,6 +57,9 @@ use crate::{
     },
 };
 
+/// The most warnings about attributes that the backup has lost. Older snapshots have one problem for each such file.
+const ATTRIBUTE_WARNINGS_MAX: usize = 3;
+
 /// Prepares the target and the mapping of owners, and then runs the pipeline.
 pub async fn set_up_and_restore(
     view: SnapshotView,
@@ -111,7 +114,10 @@ pub async fn set_up_and_restore(
     writer.outcome =
         parents::restore_created_parents(&context, (&view, &snapshot), &run, &owners, &mut prepared, is_single_file)
             .await?;
-    writer.outcome.backup_problems = snapshot.manifest.stats.problems;
+    writer.outcome.backup_problems = snapshot.content_problem_count();
+    for problem in snapshot.attribute_problems().take(ATTRIBUTE_WARNINGS_MAX) {
+        progress.warn(format!("{} is in the snapshot, but {}.", problem.path, problem.reason));
+    }
     writer.outcome.torn_files = torn_files::selected_paths(&snapshot.manifest.problems, run.path.as_deref(), &selector);
     if let Some(directory) = &start_entry
         && !is_single_file
