@@ -792,6 +792,24 @@ async fn target_keeps_its_attributes_when_another_directory_is_restored_into_it(
 }
 
 #[tokio::test]
+async fn acl_that_an_unrelated_target_does_not_get_is_an_error() {
+    let mut world = World::new();
+    world.files.write("/home/ada/f", "hers");
+    world.files.change("/home/ada", |metadata| (metadata.uid, metadata.mode) = (1001, 0o750));
+    let list = [&[2, 0, 0, 0][..], &[2, 0, 5, 0, 234, 3, 0, 0], &[16, 0, 5, 0, 255, 255, 255, 255]].concat();
+    world.files.label("/home/ada", "system.posix_acl_access", list);
+    world.files.write("/srv/other", "x");
+    for path in ["/", "/home", "/srv"] {
+        world.files.change(path, |metadata| (metadata.uid, metadata.mode) = (0, 0o755));
+    }
+    world.backup(&["/home"]).await;
+    for (overwrite, problems) in [(OverwritePolicy::Always, 1), (OverwritePolicy::Never, 0)] {
+        let outcome = world.restore_over(Some("/home/ada"), "/srv", overwrite).await;
+        assert_eq!((outcome.problems.count, outcome.other_problems().count), (problems, 0), "{outcome:?}");
+    }
+}
+
+#[tokio::test]
 async fn user_named_in_an_acl_gains_no_access_from_a_restore() {
     let mut world = World::new();
     world.files.write("/srv/project/mallory/f", "his");

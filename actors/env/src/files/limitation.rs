@@ -19,6 +19,9 @@ pub enum Limitation {
     /// Its POSIX ACL.
     #[error("the file system cannot store access control lists")]
     AccessList,
+    /// The POSIX ACL of the directory that a restore writes into, where the restore may not change who has access.
+    #[error("the directory keeps its own permissions, and does not get the access control list")]
+    DestinationAccessList,
     /// Its owner.
     #[error("the file system does not accept the owner")]
     Owner,
@@ -44,7 +47,10 @@ impl Limitation {
     pub fn is_error(self) -> bool {
         match self {
             Self::Failed(failure) => failure.is_error(),
-            other => matches!(other, Self::Name | Self::Symlink | Self::SpecialFile | Self::AccessList),
+            other => matches!(
+                other,
+                Self::Name | Self::Symlink | Self::SpecialFile | Self::AccessList | Self::DestinationAccessList
+            ),
         }
     }
 }

@@ -11,7 +11,10 @@ use std::{collections::VecDeque, io, sync::Arc};
 
 use env::{
     Files,
-    files::{Attributes, Directory, FileTime, Kind, Metadata, Name, UNFINISHED_DIRECTORY_MODE, Xattr, access_list},
+    files::{
+        Attributes, Directory, FileTime, Kind, Metadata, Name, UNFINISHED_DIRECTORY_MODE, Xattr, access_list,
+        is_access_list,
+    },
 };
 use protocol::{
     codec::blob::Blob,
@@ -218,6 +221,12 @@ pub struct KeptAttributes {
 }
 
 impl KeptAttributes {
+    /// Whether keeping them loses a POSIX ACL of `wanted`, which the user has not asked for.
+    pub fn loses_access_list(&self, wanted: &Attributes) -> bool {
+        let is_present = |list: &Xattr| self.attributes.as_ref().is_some_and(|kept| kept.xattrs.contains(list));
+        self.problem.is_some() && wanted.xattrs.iter().any(|xattr| is_access_list(xattr) && !is_present(xattr))
+    }
+
     /// The attributes of an existing directory that only leads to the selected entries. `None` if a restore has left it
     /// unfinished, so that it gets those of the snapshot.
     pub fn for_ancestor(

@@ -133,6 +133,9 @@ fn limitation_note(limitation: Limitation, affected: &AffectedEntries) -> String
         Limitation::Symlink => "Not restored, because the destination cannot store symbolic links",
         Limitation::SpecialFile => "Not restored, because the destination cannot store pipes, sockets or devices",
         Limitation::AccessList => "Restored without access control lists, which the destination cannot store",
+        Limitation::DestinationAccessList => {
+            "Restored without its access control list, because it keeps its permissions"
+        }
         Limitation::Owner => "Restored without the original owners, which the destination does not accept",
         Limitation::GroupAccess => "Restored without the group's permissions, because that group could not be set",
         Limitation::Mode => "Restored without the original permissions, which the destination does not keep",

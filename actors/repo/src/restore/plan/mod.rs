@@ -12,7 +12,7 @@ pub(super) mod space;
 
 use std::sync::Arc;
 
-use env::files::Kind;
+use env::files::{Kind, Limitation};
 use probe::Limit;
 use protocol::{
     format::tree::{Entry, EntryContent},
@@ -144,6 +144,9 @@ pub async fn set_up_and_restore(
         &progress,
         write_failures.clone(),
     )?;
+    if planner.loses_target_acl {
+        writer.outcome.record_failure(&run.target, &Limitation::DestinationAccessList.into(), "");
+    }
     let sets_target_mode = planner.sets_target_mode;
     let memory_bytes = context.memory_budget(run.memory_bytes);
     let pipeline = RestorePipeline { context: context.clone(), downloads, write_failures, progress, memory_bytes };
@@ -232,6 +235,8 @@ pub struct BatchPlanner {
     write_failures: Arc<WriteFailures>,
     /// Whether the target itself gets the mode of a directory in the snapshot.
     sets_target_mode: bool,
+    /// Whether the target may not get the ACL of that directory. This is an error, because it can expose files.
+    loses_target_acl: bool,
     is_done: bool,
 }
 
@@ -262,6 +267,7 @@ impl BatchPlanner {
         let rights = prepared.rights;
         let mut kept_attributes = None;
         let mut is_given_away = false;
+        let mut loses_target_acl = false;
         let starts_at_directory =
             start_entry.as_ref().is_some_and(|entry| matches!(entry.what, EntryContent::Directory { .. }));
         if !starts_at_directory {
@@ -291,7 +297,8 @@ impl BatchPlanner {
                     kept_attributes =
                         prepared.decide_kept_attributes(&wanted, run.path.as_deref(), is_selected, options, target)?;
                     is_given_away = kept_attributes.is_none() && rights.transfers_ownership(&wanted);
-                    // The target is no restored file, so this is no error.
+                    loses_target_acl = kept_attributes.as_ref().is_some_and(|kept| kept.loses_access_list(&wanted));
+                    // The target is no restored file, so its owner and mode are no error.
                     if let Some(reason) = kept_attributes.as_ref().and_then(|kept| kept.problem) {
                         progress.warn(format!("{}: {reason}.", target.display()));
                     }
@@ -331,6 +338,7 @@ impl BatchPlanner {
             dry_run,
             write_failures,
             sets_target_mode,
+            loses_target_acl,
             is_done: false,
         })
     }
