@@ -169,3 +169,21 @@ fn unrelated_destination_is_no_error_and_stops_a_deletion_in_advance() {
     restore(&["--delete", "--yes"]).well();
     assert!(fleet.path("out/file").exists() && !fleet.path("out/mine").exists());
 }
+
+#[test]
+#[ignore = "needs root"]
+fn destination_that_admits_another_group_is_warned_of() {
+    let fleet = enrolled();
+    put(&fleet.path("source/file"), "stored");
+    put(&fleet.path("out/mine"), "mine");
+    let source = fleet.file("source");
+    let out = fleet.file("out");
+    tool("chmod", &["750", &out]);
+    for (stored_mode, group, is_exposed) in [("700", 0, true), ("750", 1001, true), ("750", 0, false)] {
+        tool("chmod", &[stored_mode, &source]);
+        fleet.back_up("a").well();
+        chown(&out, None, Some(group)).unwrap();
+        let done = fleet.client("a", &["restore", &format!("latest:{source}"), &out, "--overwrite", "never"]);
+        assert_eq!((done.code, done.stderr.contains("other users may be able to read")), (0, is_exposed), "{done:?}");
+    }
+}

@@ -146,7 +146,7 @@ impl TargetSurvey {
                     listener.report(RestoreAction::Adjusted, path);
                 }
             }
-            (Some(_), None) if is_meant_to_stay => toctou_guard::warn_if_exposed(&existing, wanted, path),
+            (Some(_), None) if is_meant_to_stay => toctou_guard::warn_if_exposed(&*directory, &existing, wanted, path),
             (Some(_), _) => {}
         }
 

@@ -130,7 +130,7 @@ impl PreparedTarget {
         match (&kept, &options.dry_run) {
             (Some(_), None) => {
                 if let Some(existing) = existing {
-                    toctou_guard::warn_if_exposed(existing, wanted, target);
+                    toctou_guard::warn_if_exposed(directory, existing, wanted, target);
                 }
             }
             (Some(_), _) => {}

@@ -162,7 +162,7 @@ impl TargetWriter {
                         if let Ok(kept) = directory.metadata()
                             && self.rights.target_stores_modes
                         {
-                            toctou_guard::warn_if_exposed(&kept, &attributes, &path);
+                            toctou_guard::warn_if_exposed(&*directory, &kept, &attributes, &path);
                         }
                         self.outcome.record_target_failure(&path, error);
                         Ok(())
