@@ -77,6 +77,14 @@ async fn files_move_alone_unless_most_of_their_directory_does() {
 }
 
 #[tokio::test]
+async fn empty_files_do_not_turn_a_deletion_into_a_move() {
+    let before = [("a/1", 0), ("a/2", 0), ("a/data", 1)];
+    let after = [("b/1", 0), ("b/2", 0), ("b/data", 2)];
+    let expected = ["- a", "- a/1", "- a/2", "- a/data", "+ b", "+ b/1", "+ b/2", "+ b/data"];
+    assert_eq!(changes(&before, &after).await, expected);
+}
+
+#[tokio::test]
 async fn moved_data_is_no_addition() {
     let before = [("photos/1", 1), ("photos/2", 2)];
     let world = world_with(&before, &[("old/photos/1", 1), ("old/photos/2", 2), ("old/new/1", 3)]).await;

@@ -1,7 +1,8 @@
 //! Recognizes moved files and directories among the removed and added entries of a comparison.
 //!
 //! A file has moved if its content is removed at one path and added at another. A directory has moved if most of its
-//! files have moved to the same relative paths in one added directory. The rest of it is then compared by name.
+//! files have moved to the same relative paths in one added directory. The rest of it is then compared by name. All
+//! empty files are equal, so they are no evidence of a move.
 //!
 //! Invariant: an entry belongs to at most one move, so a deletion is never hidden by a duplicate that has moved.
 
@@ -31,6 +32,8 @@ pub struct MoveEnd<'a> {
     pub is_carried: bool,
     /// What has changed besides the path: `Modified`, `Metadata` or nothing.
     pub change: Option<ChangeKind>,
+    /// The length of the file at `other_path`.
+    pub other_bytes: u64,
 }
 
 /// An entry that only one snapshot has.
@@ -43,6 +46,13 @@ struct OneSidedEntry {
     /// Its position on the other side, if it has moved.
     partner: Option<usize>,
     is_carried: bool,
+}
+
+impl OneSidedEntry {
+    /// Whether it is a file with data, by which a move can be recognized.
+    fn has_data(&self) -> bool {
+        self.content_hash.is_some() && self.bytes > 0
+    }
 }
 
 /// The removed or the added entries, sorted by path.
@@ -61,7 +71,7 @@ impl OneSidedEntries {
     }
 
     fn unpaired_files(&self) -> impl Iterator<Item = (usize, &OneSidedEntry)> {
-        self.0.iter().enumerate().filter(|(_, entry)| entry.content_hash.is_some() && entry.partner.is_none())
+        self.0.iter().enumerate().filter(|(_, entry)| entry.has_data() && entry.partner.is_none())
     }
 }
 
@@ -100,10 +110,7 @@ impl MoveFinder {
         moves.pair_directories();
         for must_share_name in [true, false] {
             for (from, to) in moves.equal_files(must_share_name) {
-                // All empty files are equal, so they show no move by themselves.
-                if moves.removed.0[from].bytes > 0 {
-                    moves.pair(from, to, false);
-                }
+                moves.pair(from, to, false);
             }
         }
         moves
@@ -128,7 +135,7 @@ impl Moves {
         } else {
             Some(ChangeKind::Modified)
         };
-        Some(MoveEnd { other_path: &other.path, is_carried: entry.is_carried, change })
+        Some(MoveEnd { other_path: &other.path, is_carried: entry.is_carried, change, other_bytes: other.bytes })
     }
 
     /// The length of the files at and below a removed or added path that have moved with the same content.
@@ -196,7 +203,7 @@ impl Moves {
             }
             let old_directory = self.removed.0[from].path.clone();
             let subtree = self.removed.subtree(&old_directory);
-            let files = self.removed.0[subtree.clone()].iter().filter(|entry| entry.content_hash.is_some()).count();
+            let files = self.removed.0[subtree.clone()].iter().filter(|entry| entry.has_data()).count();
             if shared_files * 2 <= files {
                 continue;
             }

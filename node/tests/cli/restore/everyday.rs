@@ -24,6 +24,7 @@ fn everyday_questions_are_answered_for_each_job() {
     back_up_both(&fleet);
 
     bare_diff_shows_a_move_and_the_deletion_in_it(&fleet);
+    file_modified_in_a_moved_directory_has_its_sizes(&fleet);
     named_file_is_compared_by_content(&fleet);
     downloads_obey_the_option_and_the_policy(&fleet);
 }
@@ -50,6 +51,16 @@ fn bare_diff_shows_a_move_and_the_deletion_in_it(fleet: &Fleet) {
     assert_eq!(entry("source/new/f0")["moved_from"], fleet.file("source/old/f0"));
     assert_eq!(entry("source/old/f0")["moved_to"], fleet.file("source/new/f0"));
     assert!(entry("source/old/f3")["moved_to"].is_null());
+}
+
+fn file_modified_in_a_moved_directory_has_its_sizes(fleet: &Fleet) {
+    put(&fleet.path("source/new/note"), "draft");
+    fleet.client("a", &["backup", "--job", "main"]).well();
+    fs::rename(fleet.path("source/new"), fleet.path("source/newer")).unwrap();
+    put(&fleet.path("source/newer/note"), "final text");
+    fleet.client("a", &["backup", "--job", "main"]).well();
+    let changes = run(&mut fleet.client_command("a", &["diff"])).stdout.replace(&fleet.file("source/"), "");
+    assert!(changes.contains("M newer/note  (+10 B, -5 B)\n"), "{changes}");
 }
 
 fn named_file_is_compared_by_content(fleet: &Fleet) {

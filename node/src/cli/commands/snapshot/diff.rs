@@ -198,7 +198,8 @@ impl TextTotals {
         self.changes.bytes_added += change.bytes_added.saturating_sub(moved_bytes);
         self.changes.bytes_removed += change.bytes_removed.saturating_sub(moved_bytes);
 
-        let Some(MoveEnd { other_path, is_carried, change: further_change }) = moves.other_end(change) else {
+        let Some(MoveEnd { other_path, is_carried, change: further_change, other_bytes }) = moves.other_end(change)
+        else {
             self.changes.count(change.kind);
             return vec![format!("{} {path}{}", name_and_sign(change.kind).1, sizes_text(change, moved_bytes))];
         };
@@ -212,7 +213,10 @@ impl TextTotals {
         }
         if let Some(kind) = further_change {
             self.changes.count(kind);
-            lines.push(format!("{} {path}", name_and_sign(kind).1));
+            // The two versions of a moved file are not compared piece by piece, so each counts in full, as in the totals.
+            let is_modified = kind == ChangeKind::Modified;
+            let sizes = if is_modified { gain_and_loss_text(change.bytes_added, other_bytes) } else { String::new() };
+            lines.push(format!("{} {path}{sizes}", name_and_sign(kind).1));
         }
         lines
     }
@@ -240,6 +244,10 @@ impl TextTotals {
 fn sizes_text(change: &PathChange<'_>, moved_bytes: u64) -> String {
     let added = change.directory_added.map_or(change.bytes_added, |size| size.bytes).saturating_sub(moved_bytes);
     let removed = change.directory_removed.map_or(change.bytes_removed, |size| size.bytes).saturating_sub(moved_bytes);
+    gain_and_loss_text(added, removed)
+}
+
+fn gain_and_loss_text(added: u64, removed: u64) -> String {
     match (added, removed) {
         (0, 0) => String::new(),
         (_, 0) => format!("  (+{})", human::bytes(added)),
