@@ -23,14 +23,13 @@ mod write;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use env::files::{Attributes, Kind, Metadata, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE};
+use env::files::{Attributes, IMMUTABLE_FLAGS, Kind, Metadata, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE};
 use protocol::{
     names::ObjectName,
     path::{Path, PathBuf},
 };
 use tokio_util::sync::CancellationToken;
 
-use self::plan::{select, size_estimate};
 pub use self::{
     attributes::{accounts::PASSWD_PATH, privileges::SkippedAttributes},
     delete::{DeletionOutcome, DeletionPlan, plan_deletion},
@@ -51,6 +50,10 @@ pub use self::{
     survey::{ContinuedRestore, journals::StaleJournal},
     target::{data_dirs::DataDirGuard, destination::damaged_copy_path, prepare::open_trusted_directory},
 };
+use self::{
+    plan::{select, size_estimate},
+    target::destination::has_unexpected_links,
+};
 use crate::{context::RepoContext, error::RepoError, index::IndexSegments, progress::RunProgress, view::SnapshotView};
 
 /// The policy for entries that already exist in the target.
@@ -65,7 +68,10 @@ pub enum OverwritePolicy {
     IfNewer,
     /// Assumes that files with the same length and mtime are unchanged, and treats the rest as `Always` does.
     IfChanged,
-    /// Compares the content of every file, and rewrites those that differ.
+    /// Like `IfChanged`, but compares the content of every file.
+    IfContentChanged,
+    /// Compares the content of every file, and rewrites those that differ. It also separates files that were joined by
+    /// a hard link after the backup.
     Always,
     /// Continues an unfinished restore. See [`OverwritePolicy::continued`].
     Continue(ContinuedRestore),
@@ -74,6 +80,22 @@ pub enum OverwritePolicy {
 impl OverwritePolicy {
     fn may_keep_existing(self) -> bool {
         matches!(self, Self::Never | Self::IfNewer | Self::Continue(_))
+    }
+
+    /// Whether a file with the right content is replaced, because it has more names than the `links` of the snapshot.
+    /// A restore never changes such a file in place, so it can stay only if it needs no attribute and no lock.
+    fn separates_links(
+        self,
+        existing: &Metadata,
+        wanted: &Attributes,
+        links: u64,
+        has_attributes: impl FnOnce() -> bool,
+    ) -> bool {
+        if !has_unexpected_links(existing, links) {
+            return false;
+        }
+        let may_stay = self == Self::IfContentChanged && wanted.flags & IMMUTABLE_FLAGS == 0 && has_attributes();
+        !may_stay
     }
 
     /// Whether the existing entry is kept. An entry that a restore left unfinished never is.

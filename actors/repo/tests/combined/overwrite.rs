@@ -146,7 +146,7 @@ impl Pair {
             OverwritePolicy::Refuse | OverwritePolicy::Never => true,
             OverwritePolicy::IfNewer => self.newer >= 0,
             OverwritePolicy::IfChanged => len.is_eq() && self.newer == 0,
-            OverwritePolicy::Always | OverwritePolicy::Continue(_) => false,
+            OverwritePolicy::IfContentChanged | OverwritePolicy::Always | OverwritePolicy::Continue(_) => false,
         }
     }
 }

@@ -48,6 +48,22 @@ async fn hard_link_to_a_file_that_was_not_restored_is_reported() {
 }
 
 #[tokio::test]
+async fn equal_file_keeps_a_later_hard_link_unless_it_must_change() {
+    let mut world = world_with(&["a"]);
+    world.backup(&["/src"]).await;
+    world.restore(Some("/src"), "/out").await.unwrap();
+    world.files.hard_link("/out/a".as_ref(), "/other".as_ref()).unwrap();
+    let other = || world.files.metadata("/other".as_ref()).unwrap();
+
+    let outcome = world.restore_over(Some("/src/a"), "/out", OverwritePolicy::IfContentChanged).await;
+    assert_eq!((outcome.unchanged, other().links), (1, 2), "{outcome:?}");
+
+    world.files.change("/other", |metadata| metadata.mode = 0o400);
+    world.restore_over(Some("/src/a"), "/out", OverwritePolicy::IfContentChanged).await;
+    assert_eq!((other().mode, other().links), (0o400, 1));
+}
+
+#[tokio::test]
 async fn always_separates_identical_files_that_were_linked_after_the_backup() {
     for has_second_names in [false, true] {
         let mut world = World::new();

@@ -73,7 +73,7 @@ impl PlannedRestore {
             (OverwritePolicy::IfChanged, Some("if-changed"))
         } else {
             // A few files are cheap to compare, which finds damage that has left their sizes and times unchanged.
-            (OverwritePolicy::Always, Some("always"))
+            (OverwritePolicy::IfContentChanged, Some("if-changed"))
         };
         let command_for = |address: OsString, paths: &[PathBuf], mode: Option<&str>| {
             let mut command = page.client_command("restore").arg(address).arg(&target);

@@ -12,7 +12,7 @@ pub(super) mod space;
 
 use std::sync::Arc;
 
-use env::files::{Kind, Limitation};
+use env::files::{Kind, Limitation, Metadata};
 use probe::Limit;
 use protocol::{
     format::tree::{Entry, EntryContent},
@@ -24,7 +24,7 @@ use self::{
     select::RestoreSelector,
 };
 use super::{
-    RestoreAction, RestoreListener, RestoreOutcome, RestoreRun,
+    OverwritePolicy, RestoreAction, RestoreListener, RestoreOutcome, RestoreRun,
     attributes::{
         accounts,
         owners::OwnerMapping,
@@ -36,10 +36,7 @@ use super::{
     pipeline::RestorePipeline,
     steps::{PlannedPart, RestoreBatch, TargetState},
     survey::{TargetSurvey, journals},
-    target::{
-        destination::has_unexpected_links,
-        prepare::{self, PreparedTarget},
-    },
+    target::prepare::{self, PreparedTarget},
     write::{TargetWriter, write_failures::WriteFailures},
 };
 use crate::{
@@ -244,6 +241,7 @@ pub struct BatchPlanner {
 struct DryRunReporter {
     listener: RestoreListener,
     rights: RestoreRights,
+    overwrite: OverwritePolicy,
     /// Whether the current file, which may span batches, has been reported.
     is_reported: bool,
 }
@@ -319,7 +317,12 @@ impl BatchPlanner {
             listener,
             progress.clone(),
         );
-        let dry_run = options.dry_run.clone().map(|listener| DryRunReporter { listener, rights, is_reported: false });
+        let dry_run = options.dry_run.clone().map(|listener| DryRunReporter {
+            listener,
+            rights,
+            overwrite: options.overwrite,
+            is_reported: false,
+        });
         Ok(Self {
             walker: BatchWalker::new(
                 context.clone(),
@@ -406,20 +409,23 @@ impl DryRunReporter {
             let differing_bytes: u64 = differing.sum();
             batch.outcome.bytes += differing_bytes;
 
+            let has_attributes = |existing: &Metadata| {
+                destination.has_attributes(&self.rights, existing, &part.attributes).unwrap_or(false)
+            };
+            let separates_links = |existing: &Metadata| {
+                self.overwrite.separates_links(existing, &part.attributes, part.link_count, || has_attributes(existing))
+            };
             let action = match &target_state {
                 // The survey has already reported the missing files, and passes none of them on in a dry run.
                 TargetState::New | TargetState::OtherKind(_) => Some(RestoreAction::Replaced),
                 TargetState::ExistingFile(existing) if differing_bytes > 0 || existing.len != part.file_len => {
                     Some(RestoreAction::Replaced)
                 }
-                TargetState::ExistingFile(existing) if has_unexpected_links(existing, part.link_count) => {
-                    Some(RestoreAction::Replaced)
-                }
+                TargetState::ExistingFile(existing) if separates_links(existing) => Some(RestoreAction::Replaced),
                 // No part has differed, so at most the attributes would change.
                 TargetState::ExistingFile(existing) if part.is_last && !self.is_reported => {
                     batch.outcome.unchanged += 1;
-                    let has_attributes = destination.has_attributes(&self.rights, existing, &part.attributes);
-                    if !has_attributes.unwrap_or(false) {
+                    if !has_attributes(existing) {
                         self.listener.report(RestoreAction::Adjusted, &destination.path);
                     }
                     None

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     progress::RunProgress,
     restore::{
-        RestoreOutcome,
+        OverwritePolicy, RestoreOutcome,
         attributes::privileges::RestoreRights,
         plan::compare,
         steps::{FilePiece, PlannedPart, TargetState},
@@ -39,6 +39,7 @@ const HOLES_NOTED_BYTES_MIN: u64 = 1 << 20;
 /// Writes one worker's share of a batch.
 pub struct PartWriter {
     pub rights: RestoreRights,
+    pub overwrite: OverwritePolicy,
     pub fetched: Arc<FetchedChunks>,
     pub progress: Arc<RunProgress>,
     /// The unfinished file of the previous part.
@@ -344,15 +345,18 @@ impl PartWriter {
 
     /// Sets the attributes of a file whose pieces all match. Returns false if it must be rewritten instead.
     fn adjust_in_place(&mut self, planned: &PlannedPart, existing: &Metadata) -> io::Result<bool> {
-        if existing.len != planned.part.file_len || destination::has_unexpected_links(existing, planned.part.link_count)
+        let wanted = &planned.part.attributes;
+        let links = planned.part.link_count;
+        let has_attributes = || planned.destination.has_attributes(&self.rights, existing, wanted).unwrap_or(false);
+        if existing.len != planned.part.file_len
+            || self.overwrite.separates_links(existing, wanted, links, has_attributes)
         {
             return Ok(false);
         }
         let handle = planned.destination.open_unchanged(existing)?;
-        let wanted = &planned.part.attributes;
         let attributes_result = if destination::has_attributes(&*handle, &self.rights, existing, wanted) {
             Ok(())
-        } else if destination::is_writable_by_outsiders(existing, wanted) {
+        } else if destination::is_unsafe_in_place(existing, wanted, links) {
             // A foreign file is replaced rather than modified.
             return Ok(false);
         } else {

@@ -258,10 +258,12 @@ pub async fn write_batch(
     progress.bytes_moved.add(fetched.bytes_fetched);
 
     let rights = target_writer.rights;
+    let overwrite = target_writer.overwrite;
     let write_failures = target_writer.write_failures.clone();
     let fetched = Arc::new(fetched);
     let new_writer = |unfinished_file, is_retry| PartWriter {
         rights,
+        overwrite,
         fetched: fetched.clone(),
         progress: progress.clone(),
         unfinished_file,

@@ -80,7 +80,7 @@ pub(super) async fn restore(
     for request in &mut requests {
         // A few files are cheap to compare, which finds damage that has left their sizes and times unchanged.
         if request.options.overwrite == OverwritePolicy::IfChanged && target::names_only_files(reader, request).await {
-            request.options.overwrite = OverwritePolicy::Always;
+            request.options.overwrite = OverwritePolicy::IfContentChanged;
         }
     }
     let deletion = if args.delete { Some(RestoreDeletion::plan(reader, &requests[0], output).await?) } else { None };
