@@ -18,7 +18,7 @@ pub struct Fault {
     pub name: &'static str,
     /// A description of the fault, in one sentence.
     pub wrong: &'static str,
-    /// The invariant that it breaks, as numbered in `ARCHITECTURE.md`.
+    /// The invariant that it breaks, as numbered in `docs/design/invariants.md`.
     pub breaks: &'static str,
     /// The scenarios that should catch it. One catch is enough.
     pub scenarios: &'static [&'static Scenario],
