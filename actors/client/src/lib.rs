@@ -4,6 +4,33 @@
 //!
 //! Invariant: a client's domain and storage come from records that an admin of the newest keyset has signed, and that
 //! are no older than any it has seen (I1).
+//!
+//! # Modules
+//!
+//! Dependencies run one way. Each module may add methods to `Client`, and only the crate's root imports `agent`.
+//!
+//! ```text
+//! state, policy, throttle, configuration ◀── runs ◀── identity, damage, read, snapshots ◀── backup ◀── agent
+//! ```
+//!
+//! - `state` declares the files of the data directory with their formats.
+//! - `runs` is the record of runs, and builds the status report.
+//! - `identity` has the keys, enrollment and recovery. `identity/rebuilt` lets the machine's owner trust a cluster that
+//!   was rebuilt from a backup older than the machine's trust anchors.
+//! - `backup` and `read` run the operations of `repo`. `read/from_storage` reads without orchestrators, also with the
+//!   recovery key. `read/kit_reader` reads another client with its kit or a token, and `read/local` reads a user's own
+//!   files through the agent.
+//! - `ticketed_objects` reads and writes objects with tickets, and `throttle` limits transfers to the policy's rate.
+//! - `damage` reports damaged objects.
+//! - `snapshots` resolves `latest`, id prefixes and `SNAPSHOT:PATH` over any reader to a `SelectedSnapshot`, and lists
+//!   snapshots with their state. The rules are in `control::snapshots`.
+//! - `snapshots/state` finds the snapshots that make up a machine at one moment, and `snapshots/folder` applies that to
+//!   a restore. `snapshots/catalog` keeps many snapshots open for `find`, `mount` and `web`.
+//! - `recovery_job` is the state of an unfinished `recover --to`, which fixes the snapshots that each run of it reads.
+//!   The client reports it until it ends, so those snapshots do not expire.
+//! - `agent` is the background process with its scheduler.
+//! - `agent/local` and `local_link` are the two ends of the socket on which the agent answers the machine's users. The
+//!   rules are in `control::local_users`.
 
 pub mod agent;
 mod backup;

@@ -3,6 +3,10 @@
 //! Invariant: nothing here waits, does I/O, reads a clock or draws randomness.
 //! Time and random numbers are arguments, so that every replica decides alike,
 //! and every run replays.
+//!
+//! It has the ledger state machine, record merging, authorization, failover, policies, schedules, retention, snapshot
+//! selection and state, plans for prunes and copies, the health of clients and of the cluster, the report and its
+//! formats, and upgrades. `docs/design/decisions.md` names the module that answers each question.
 
 pub mod access;
 pub mod advice;

@@ -1,4 +1,13 @@
 //! What all roles share: QUIC, peer authentication and typed calls, and the files and tasks of a node.
+//!
+//! # Modules
+//!
+//! - `endpoint`, `server` and `connections` provide one QUIC endpoint per node, typed calls with one stream each, and
+//!   connection limits per kind of caller.
+//! - `link` fails over between orchestrators. `link/replica` reads from an orchestrator without a quorum, after looking
+//!   for one that has it.
+//! - `fallback` carries QUIC in a WebSocket where UDP is blocked.
+//! - `db` is redb on the local disk. It checks a file before writing to it, and recovers from crashes and full disks.
 
 pub mod connections;
 pub mod db;

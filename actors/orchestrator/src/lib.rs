@@ -5,6 +5,39 @@
 //!
 //! Invariant: all components run, or none. If one actor fails, all stop, pending calls are cancelled, and all restart
 //! from disk. Callers get `Retry` in the meantime.
+//!
+//! # Modules
+//!
+//! Dependencies run one way. Each module imports only modules that come before it.
+//!
+//! ```text
+//! mark, scrubber, state, records, secrets, gossip, consensus ◀── context ◀── reads, health ◀── index ◀── damage
+//! ◀── rollback, extents ◀── retention ◀── prune ◀── copy ◀── requests, tasks ◀── gate ◀── actor
+//! ```
+//!
+//! - `actor` adopts the node, and starts and restarts all components.
+//! - `consensus` is openraft on redb: the log, Raft snapshots, membership, batching, linearizable reads, the quorum,
+//!   hand-over and rollback detection.
+//! - `gate` admits callers, `requests` answers them, and `tasks` runs background work. Requests and tasks share
+//!   `context`, `index`, `health`, `report` and `prune`, and never call each other. `state` declares what they share in
+//!   memory.
+//! - `index` publishes index segments, `extents` measures snapshots for holds, and `health` gathers the facts that
+//!   `control::health` judges. Results that take a pass over a client's records are cached until the client changes.
+//! - `rollback` compares the ledger of a cluster's only orchestrator with its storages after each start. Once it finds
+//!   a rollback, `requests/rolled_back` refuses calls, and the tasks that trust the ledger stop.
+//! - `tasks/turns` lets attestation and retention serve many clients at once, and `reads` is their shared cache of
+//!   recent reads. The cache is not in `context`, so no other check can reach it.
+//! - `tasks/leadership` hands over the leadership, `tasks/events` writes the event log, `delivery` sends alerts, and
+//!   `measured_store` times the calls to storages.
+//! - `tasks/locks` renews Object Lock, and `health/locks` checks a sample. The dates in the bucket are their only
+//!   state.
+//! - `mark` finds the chunks that snapshots need, for prunes and copies.
+//! - `copy` maintains copies, and `prune` deletes unneeded data (see `docs/design/pruning.md`). A prune also drops the
+//!   records of old purged snapshots, which leave only a floor in `control::ledger`.
+//! - `scrubber` reads an object that was reported as damaged.
+//! - In `damage`, `inventory` finds missing objects, `recheck` clears those that are back, `rescue` copies the intact
+//!   chunks out of damaged packs, and `missing_chunks` finds the snapshots that need lost chunks. `control::damage`
+//!   holds the resulting suspect set.
 
 mod actor;
 mod address;

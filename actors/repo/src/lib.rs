@@ -3,6 +3,53 @@
 //! Invariant: nothing here knows an orchestrator, a ticket or a connection.
 //! Objects go through [`RepoObjects`], everything else of the world through [`RepoContext`].
 //! Memory is bounded by the run's budget whatever the size or number of files.
+//!
+//! # Modules
+//!
+//! `backup`, `restore`, `verify`, `rewrite`, `ls`, `find` and `diff` are *operations*, and one execution is a *run*.
+//! Dependencies run one way, except that `objects/uplink` imports `context`.
+//!
+//! ```text
+//! keys, objects, relay ◀── context ◀── index ◀── view ◀── diff, find, last_state ◀── backup ◀── restore, rewrite,
+//!                                                  ▲                                            contains
+//!                                                  └── ls, verify, excerpt ◀── own_files
+//! ```
+//!
+//! - `encrypt` and `decrypt` process chunks, `packs` reads the tables of packs, and `index` maps chunk ids to packs.
+//! - `damaged_objects` collects the objects that a run found missing or corrupt.
+//! - `spool` keeps what a run has downloaded, `window` chooses the number of transfers in both directions, and
+//!   `objects/uplink` fits uploads to a slow link.
+//! - `view` presents a snapshot as a read-only file system. In it, `frontier` and `tree_packs` read directories ahead,
+//!   and `downloads` plans file data by pack. `sizes` measures a snapshot's directories.
+//! - `last_state` assigns each path of a lost machine, or of a folder that several jobs hold, to one snapshot.
+//! - `own_files` filters a snapshot for a local user, or for the folders that root has granted to a household's page
+//!   (`client::folder_grant`).
+//! - `data_dirs` recognises the directories of Nuthatch's own roles by their contents, so that their keys are neither
+//!   backed up nor replaced.
+//! - `rewrite` finds the removed paths and their other names, and rebuilds the nodes above them.
+//!   `client::backup::rewrite` commits each result as an import in its original's series.
+//!
+//! ## Inside `backup`
+//!
+//! - `sources` has the paths and streams to read, `rules` the exclusion rules, and `parents` the earlier snapshots that
+//!   a backup builds on.
+//! - `scan` is the directory walk. Only its `scanner` has the control flow, and each other folder has one part of its
+//!   state. `scanner/unreadable` keeps the previous version of an entry that cannot be read, and `prefetch` runs ahead
+//!   on a slow file system.
+//! - `pipeline` has the actors that read, encrypt, write and upload. `assembly` builds packs, trees and index segments,
+//!   and `resume` keeps checkpoints and uncommitted packs.
+//! - `import` feeds another program's entries into a backup, `fs_snapshot` redirects a backup's reads into file system
+//!   snapshots, and `shortfall` accounts for the data that it has not read.
+//!
+//! ## Inside `restore`
+//!
+//! - `plan` selects entries and cuts them into batches, `survey` inspects the target, and `write` writes and resumes
+//!   files.
+//! - `target` reaches the target's entries safely, `attributes` maps owners, and `outcome` counts what the target
+//!   cannot store.
+//! - `delete` removes the files that a snapshot lacks, and `superseded` those that a recovery took from older
+//!   snapshots.
+//! - `device` writes an image to a block device.
 
 mod backup;
 mod buffers;

@@ -1,4 +1,13 @@
 //! The implementations of the `env` traits for a real machine, and the text formats that they need for alerts and logs.
+//!
+//! # Modules
+//!
+//! - Most modules implement one trait for each system. They include file system snapshots (`fs_snapshot`), shadow
+//!   copies (`shadow_copy`), the files of a container's host, and WebSocket tunnels (`tunnel`).
+//! - `disk_layout` makes the script that recreates a disk layout, and `built_in_hooks` has the built-in hooks.
+//! - `notify` delivers alerts, and `proxy` is the support for an HTTP proxy.
+//! - `secrets` encrypts key files with a passphrase, below all code that reads or writes them.
+//! - `text` and `human` escape and format text.
 
 mod blocking;
 #[cfg(target_os = "linux")]

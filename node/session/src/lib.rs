@@ -1,4 +1,7 @@
 //! The parts that commands and web pages share: sessions, settings, the terminal and the error type.
+//!
+//! It also has the options that commands share, the recovery sheet, and the logins and mounts of remotes. `CliError`
+//! determines the exit code. No command is defined here.
 
 pub mod advice;
 #[cfg(target_os = "linux")]

@@ -3,6 +3,8 @@
 //! `security` admits requests, `page`, `error` and `command` are the parts that all pages share, and `fleet` and
 //! `restore` hold the pages. `service` serves the fleet pages behind a password instead.
 //! Templates are in `node/web/templates`, and the stylesheet and scripts in `node/web/assets`.
+//!
+//! The fleet pages are a second front end to the code in `node_admin`.
 
 mod command;
 mod enroll;
