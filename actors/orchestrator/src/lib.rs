@@ -8,7 +8,8 @@
 //!
 //! # Modules
 //!
-//! Dependencies run one way. Each module imports only modules that come before it.
+//! Dependencies run one way. Each module imports only modules that come before it, except that `health` asks
+//! `rollback` for its health issue.
 //!
 //! ```text
 //! mark, scrubber, state, records, secrets, gossip, consensus ◀── context ◀── reads, health ◀── index ◀── damage
