@@ -210,6 +210,18 @@ fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
     assert!(in_trash.len() == 1 && in_trash[0]["location"] == "far", "{in_trash:?}");
     assert!(!files_with(&fleet.path("far/objects"), &unneeded).is_empty(), "the copy's trash has it");
     let configs = format!("--config {} --config {}", fleet.file("storage.toml"), fleet.file("far.toml"));
+
+    // A file in the place of a batch fails the last step in the copy. If the first failure marked the copy as erased,
+    // the second one would be ignored.
+    let obstacle = fleet.path("far/objects/trash/999999999");
+    put(&obstacle, "");
+    for _ in 0..2 {
+        let failed = remains(&configs);
+        assert!(failed.len() == 1 && failed[0]["location"] == "far", "{failed:?}");
+        assert!(failed[0]["reason"].as_str().unwrap().contains("could not be updated"), "{failed:?}");
+    }
+    fs::remove_file(obstacle).unwrap();
+
     assert_eq!(admin(fleet, &format!("{erase} --yes {configs}")).well()["erased"], true);
     for name in ["storage", "far"] {
         assert_eq!(files_with(&fleet.path(name).join("objects"), &unneeded), [""; 0].map(PathBuf::from), "{name}");
