@@ -7,6 +7,7 @@ pub mod encrypted_keys;
 pub mod escrow;
 pub mod holds;
 pub mod key_rotation;
+mod paused_retention;
 pub mod prune_accidents;
 pub mod prune_under_load;
 pub mod remotes;
