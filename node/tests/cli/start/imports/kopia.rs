@@ -67,3 +67,21 @@ fn a_history_of_kopia_resumes_after_a_failure_and_respects_forget() {
     rustix::fs::flock(&lock, FlockOperation::LockExclusive).unwrap();
     import_odd(&[]).fails(1, "busy", &["another import is running"]);
 }
+
+#[test]
+#[ignore = "variation"]
+fn pin_of_a_later_import_is_kept_by_a_second_acceptance() {
+    let fleet = enrolled();
+    fleet.set("cluster", &["keep_last=1"]);
+    let recording = Path::new(RECORDINGS).join("pinned");
+    let [newest, pinned] = ["8ae5a60c", "c2b43244"].map(|original| {
+        let imported = import(&fleet, &recording, &["--snapshot", original]).well();
+        assert_eq!(imported["imported"], 1, "{imported}");
+        fleet.operator(&["snapshot", "retention", "c", "--accept-imports", "--yes"]).well();
+        imported["snapshots"][0]["snapshot"].clone()
+    });
+
+    let listed = snapshots(&fleet);
+    let pin_of = |id: &Value| listed.iter().find(|snapshot| snapshot["id"] == *id).map(|found| found["pinned"].clone());
+    assert_eq!([pin_of(&newest), pin_of(&pinned)], [Some(json!(false)), Some(json!(true))], "{listed:?}");
+}
