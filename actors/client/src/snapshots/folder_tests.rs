@@ -74,6 +74,40 @@ async fn folder_is_incomplete_if_any_part_is_left_out() {
 }
 
 #[tokio::test]
+async fn folder_is_incomplete_if_the_directory_of_another_job_is_damaged() {
+    let mut history = History::with_files(&[]);
+    // Enough names give the directory nodes of its own.
+    for number in 0..300 {
+        history.world.files.write(format!("/home/work/{number}.psd"), "poster");
+    }
+    history.back_up_in(series(1, "main"), true, &["/home"]).await;
+    let packs_of_main = history.world.objects.paths("/pack/");
+
+    history.world.files.write("/home/work/note", "note");
+    let mut hourly = history.world.job(&["/home/work"]);
+    hourly.lease.series = series(1, "hourly");
+    hourly.rules.patterns = vec!["*.psd".into()];
+    let selected = &Box::pin(history.run(hourly)).await;
+
+    let records = history.listed.clone();
+    let folders = ["/home/work".into()];
+    let filter = &SnapshotFilter::default();
+    let search = FolderSearch { records: &records, filter, selected, folders: &folders, reach: FolderReach::Latest };
+    let intact = search.run(&mut history).await;
+    assert_eq!((intact.parts.len(), intact.is_complete()), (1, true));
+
+    // The manifest stays readable, so only the search for the excluded names meets the damage.
+    for pack in &packs_of_main {
+        history.world.objects.remove(pack);
+    }
+    history.world.cache.pages.lock().unwrap().clear();
+    let damaged = search.run(&mut history).await;
+    assert!(!damaged.is_complete());
+    let error = damaged.error.unwrap();
+    assert!(error.message.contains("another job excludes"), "{error:?}");
+}
+
+#[tokio::test]
 async fn restore_of_several_snapshots_fails_if_any_one_does() {
     let mut history = Box::pin(three_jobs()).await;
     let record = history.listed[2].clone();
