@@ -7,6 +7,7 @@ use crate::{
     support::{
         agent::eventually,
         fleet::{Fleet, nuthatch, put, run},
+        waits::poll_slowly,
     },
 };
 
@@ -45,6 +46,22 @@ fn agent_runs_each_job_with_its_own_hooks_disk_and_health() {
     fleet.shown_once("a", |shown| shown["health"] == "good");
     let status = || fleet.client("a", &["schedule", "status"]).well();
     eventually(status, |status| status["jobs"][2]["backup"]["outcome"] == "complete");
+
+    pause_during_the_first_job_of_an_order_skips_the_others(&fleet);
+}
+
+/// The job `db` follows `main`, and would run its hook `dump`.
+fn pause_during_the_first_job_of_an_order_skips_the_others(fleet: &Fleet) {
+    fleet.install_hook("linger", "[ $NUTHATCH_JOB != main ] || exec sleep 100");
+    fleet.set("cluster", &["before=linger"]);
+    let order = fleet.operator(&["order", "backup", "client:a", "--wait", "0s"]).well();
+    let hooks_before_pause = eventually(|| fleet.hooks_run(), |hooks| hooks.iter().any(|hook| hook == "linger"));
+
+    fleet.client("a", &["schedule", "pause"]).well();
+    let show = || fleet.operator(&["order", "show", order["order"].as_str().unwrap()]).json();
+    let answered = poll_slowly(show, |shown| shown["waiting"] == 0);
+    assert_eq!(answered["clients"][0]["why"], "it was interrupted", "{answered}");
+    assert_eq!(fleet.hooks_run(), hooks_before_pause);
 }
 
 #[test]
