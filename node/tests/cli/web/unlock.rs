@@ -199,6 +199,9 @@ fn the_admin_key_needs_its_own_passphrase_and_https_and_one_command_withdraws_it
     service.send("POST /unlock", &session, &format!("passphrase={UNLOCK}")).is(403, &["has no admin key"]);
     assert_eq!(policy(&fleet), remaining);
 
+    // Without a new password, only the stored hash shows that the passphrase of a new key equals it.
+    init_admin(&fleet, PASSWORD, &[]).fails(2, "usage", &["are the same"]);
+
     // The withdrawn key is still in the directory, and must not become an admin again.
     init_admin(&fleet, UNLOCK, &[]).well();
     assert_ne!(admins(&fleet)[0]["key"], granted[0]["key"]);
