@@ -215,10 +215,18 @@ impl AgentScheduler {
             |job: &&PolicyJob| !job.needs_sources() && only_job.as_ref().is_none_or(|only_job| *only_job == job.name);
         let mut total = None::<WorkResult>;
         let mut cause_of_none = Cause::NO_SUCH_JOB;
+        let pause_at_start = RunLog::load(&self.env).paused_until;
         for job in plan.jobs.iter().filter(is_wanted) {
             if !self.has_awaited_path(job).await {
                 cause_of_none = Cause::WAITS_FOR_PATH;
                 continue;
+            }
+            // A job may finish before it notices a pause, and the next one would take that pause for an earlier one.
+            if let Some(total) = &mut total
+                && self.is_asked_to_stop(pause_at_start)
+            {
+                total.finished.run.failed.get_or_insert(Cause::INTERRUPTED);
+                break;
             }
             let result = self.run_requested_job(job).await?;
             let is_stopped = RunOutcome::of(&result.finished.run) == RunOutcome::Interrupted;

@@ -4,7 +4,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use actors_net::KeepAlivePace;
 use control::{health, run_outcome::RunOutcome};
-use protocol::{job::JobName, record::Order, replicated::Cause};
+use protocol::{job::JobName, record::Order, replicated::Cause, time::UnixMillis};
 use repo::{CancellationToken, RepoError, RunProgress};
 
 use super::{AgentScheduler, POLL_INTERVAL, SAVE_FAILED_DELAY, jobs::SchedulePlan, reports};
@@ -101,6 +101,13 @@ impl AgentScheduler {
         }
     }
 
+    /// Work that somebody has asked for stops only if the request is withdrawn, or for a pause set after it began.
+    pub(super) fn is_asked_to_stop(&self, pause_at_start: Option<UnixMillis>) -> bool {
+        let log = RunLog::load(&self.env);
+        let has_new_pause = log.paused_until != pause_at_start && log.is_paused(self.env.clock.now());
+        has_new_pause || self.user_backup.is_withdrawn()
+    }
+
     /// Returns the reason why running work must stop. Until then, it announces the jobs that wait for the work.
     async fn until_must_stop(&self, work: AgentWork<'_>, is_scheduled: bool) -> Cause {
         let pause_at_start = RunLog::load(&self.env).paused_until;
@@ -111,16 +118,12 @@ impl AgentScheduler {
             let policy = self.policy_updates.borrow().clone();
             plan = policy.map(|policy| SchedulePlan::reuse_or_resolve(plan.take(), policy));
 
-            let log = RunLog::load(&self.env);
             let cause = match &plan {
                 Some(plan) if is_scheduled => {
                     let job = plan.jobs.iter().find(|job| Some(&job.name) == work.job());
                     self.scheduling_obstacle(&plan.policy, job.map_or(&*plan.machine_values, |job| &job.values)).await
                 }
-                // Work that somebody has asked for stops only for a pause that was set after it began.
-                _ if self.user_backup.is_withdrawn() => Some(Cause::PAUSED),
-                _ if log.paused_until != pause_at_start && log.is_paused(self.env.clock.now()) => Some(Cause::PAUSED),
-                _ => None,
+                _ => self.is_asked_to_stop(pause_at_start).then_some(Cause::PAUSED),
             };
             if let Some(cause) = cause {
                 return cause;
