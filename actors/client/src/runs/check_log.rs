@@ -13,7 +13,7 @@ use protocol::{
 };
 use repo::VerifyReport;
 
-use crate::{Client, ClientProfile, ConfigurationNeed, state};
+use crate::{Client, ConfigurationNeed, state};
 
 /// Reads the file.
 pub fn load(env: &Env) -> CheckLog {
@@ -53,14 +53,12 @@ impl Client {
         state::CHECKS.save(&self.env, log).await?;
         drop(guard);
 
-        // A directory with borrowed keys knows nothing of the last backup, so its own report would hide a failure.
-        if ClientProfile::is_borrowed(&*self.env.disk) {
-            let own_status = self.link.call(wire::ListClients { after: None }).await?;
-            let health = own_status.items.first().and_then(ClientStatus::health);
-            if let Some((_, last_report)) = health.and_then(|health| health.report) {
-                let report = Box::new(last_report.with_passed_checks(&passed_checks));
-                return self.link.call(wire::RecordRuns { report }).await;
-            }
+        // Another directory with the same keys may have made the last backup, and this one's report would hide its failure.
+        let own_status = self.link.call(wire::ListClients { after: None }).await?;
+        let health = own_status.items.first().and_then(ClientStatus::health);
+        if let Some((_, last_report)) = health.and_then(|health| health.report) {
+            let report = Box::new(last_report.with_passed_checks(&passed_checks));
+            return self.link.call(wire::RecordRuns { report }).await;
         }
         self.send_status_report().await
     }

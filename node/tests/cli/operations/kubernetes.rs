@@ -93,6 +93,9 @@ fn runs_with_borrowed_keys_are_one_client_whose_keys_never_change() {
         "{checked}"
     );
 
+    fleet.client("volume", &["verify"]).well();
+    assert_eq!(shown()["health"], "failing", "the directory that has enrolled knows of no backup either");
+
     let repeated = fleet.operator(&["domain", "create", "laptops"]).json();
     assert_eq!((&repeated["code"], &repeated["exists"]), (&json!("invalid"), &json!(true)));
 }
