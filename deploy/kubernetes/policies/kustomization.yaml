@@ -5,7 +5,6 @@ namespace: nuthatch
 resources: [cronjob.yaml]
 configMapGenerator:
   - name: nuthatch-policies
-    # List every file: the job removes a policy that has none. A key cannot contain a slash, so it has `_` instead.
+    # The script `list` writes these lines. The job removes a policy that is not among them.
     files:
-      - files/cluster.toml
       - tag_volume.toml=files/tag/volume.toml

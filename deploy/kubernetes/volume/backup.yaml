@@ -1,8 +1,9 @@
 # Backs up one claim every night, and checks its backups every week. Apply it in the namespace of the claim.
+# Replace CLAIM everywhere with the name of the claim, so that each one has its own keys and jobs.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: nuthatch-backup
+  name: nuthatch-backup-CLAIM
 spec:
   schedule: "0 3 * * *"
   concurrencyPolicy: Forbid
@@ -51,16 +52,16 @@ spec:
                 - { name: state, mountPath: /var/tmp }
           volumes:
             - name: data
-              persistentVolumeClaim: { claimName: data, readOnly: true }
+              persistentVolumeClaim: { claimName: CLAIM, readOnly: true }
             - name: keys
-              secret: { secretName: nuthatch-keys }
+              secret: { secretName: nuthatch-keys-CLAIM }
             - name: state
               emptyDir: {}
 ---
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: nuthatch-verify
+  name: nuthatch-verify-CLAIM
 spec:
   schedule: "0 12 * * 0"
   concurrencyPolicy: Forbid
@@ -93,6 +94,6 @@ spec:
                 - { name: state, mountPath: /var/tmp }
           volumes:
             - name: keys
-              secret: { secretName: nuthatch-keys }
+              secret: { secretName: nuthatch-keys-CLAIM }
             - name: state
               emptyDir: {}

@@ -1,8 +1,8 @@
-# Restores the newest snapshot into a new claim. For an older one, replace `latest` with its id.
+# Restores the newest snapshot of a claim into a new claim. Replace CLAIM everywhere with the name of the old one.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  name: data-restored
+  name: CLAIM-restored
 spec:
   accessModes: [ReadWriteOnce]
   resources:
@@ -11,7 +11,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: nuthatch-restore
+  name: nuthatch-restore-CLAIM
 spec:
   backoffLimit: 0
   template:
@@ -44,8 +44,8 @@ spec:
             - { name: state, mountPath: /var/tmp }
       volumes:
         - name: data
-          persistentVolumeClaim: { claimName: data-restored }
+          persistentVolumeClaim: { claimName: CLAIM-restored }
         - name: keys
-          secret: { secretName: nuthatch-keys }
+          secret: { secretName: nuthatch-keys-CLAIM }
         - name: state
           emptyDir: {}
