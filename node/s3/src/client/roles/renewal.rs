@@ -4,7 +4,10 @@
 //! Without a credential a request fails as `Unclear`, so that no caller takes an object for lost.
 
 use std::{
-    sync::{Arc, Once},
+    sync::{
+        Arc, Once,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -22,6 +25,8 @@ use super::{provider, settings::BucketRoleSettings};
 const INTERVAL_MAX: Duration = Duration::from_secs(15 * 60);
 /// The shortest time between two renewals, and the step in which the wait watches the wall clock.
 const TICK: Duration = Duration::from_secs(1);
+/// The time between two renewals while the bucket refuses the credential. The provider may have been corrected since.
+const REFUSED_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_BACKOFF: Backoff = Backoff::new(TICK, Duration::from_secs(10));
 /// A credential is not used in the last tenth of its life, up to this long, because the storage's clock may be ahead.
 const EXPIRY_MARGIN_MS_MAX: u64 = 60_000;
@@ -127,12 +132,20 @@ pub struct BucketRole {
     pub(super) state: watch::Sender<RenewalState>,
     clock: SystemClock,
     started: Once,
+    /// Whether the bucket has refused a request since the last renewal.
+    is_refused: AtomicBool,
 }
 
 impl BucketRole {
     pub(super) fn new(settings: BucketRoleSettings) -> Arc<Self> {
         let state = watch::Sender::new(RenewalState::default());
-        Arc::new(Self { settings, state, clock: SystemClock::new(), started: Once::new() })
+        Arc::new(Self {
+            settings,
+            state,
+            clock: SystemClock::new(),
+            started: Once::new(),
+            is_refused: AtomicBool::new(false),
+        })
     }
 
     /// Starts the renewal, which runs until the process ends.
@@ -155,13 +168,23 @@ impl BucketRole {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         loop {
             let delay = self.record(provider::fetch(&self.settings.provider, variable).await);
+            self.is_refused.store(false, Relaxed);
+            let deadline_if_refused = self.clock.monotonic() + REFUSED_INTERVAL;
             // The monotonic clock stands still while a machine is suspended, and the wall clock may be set back.
             let deadline = self.clock.monotonic() + delay;
             let wall_deadline = self.clock.now().plus_secs(delay.as_secs());
             while self.clock.monotonic() < deadline && self.clock.now() < wall_deadline {
                 self.clock.sleep(TICK).await;
+                if self.is_refused.load(Relaxed) && self.clock.monotonic() >= deadline_if_refused {
+                    break;
+                }
             }
         }
+    }
+
+    /// Brings the next renewal forward, because the bucket has refused a request.
+    pub fn note_refusal(&self) {
+        self.is_refused.store(true, Relaxed);
     }
 
     /// Records and logs a provider's answer, and returns the time until the next renewal.

@@ -78,7 +78,9 @@ impl BucketRoleSettings {
         match StorageAddress::parse(&self.bucket, None)? {
             StorageAddress::Bucket(address) => {
                 let address = address.with_options(None, "");
-                location_of(address.map_err(|_| format!("{:?} names no bucket", self.bucket))?)
+                location_of(address.map_err(|_| {
+                    format!("{:?} names no bucket: write s3://BUCKET or https://HOST/BUCKET", self.bucket)
+                })?)
             }
             StorageAddress::Directory(_) => Err(format!("{:?} is a directory", self.bucket)),
         }

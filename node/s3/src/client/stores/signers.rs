@@ -66,6 +66,13 @@ impl SignerSource {
         Ok(signers)
     }
 
+    /// Lets a role replace its credential soon if the error is a refusal.
+    pub fn note_error(&self, error: &StoreError) {
+        if let (Self::Role { role, .. }, StoreError::Refused { .. }) = (self, error) {
+            role.note_refusal();
+        }
+    }
+
     /// Like `current`, but waits for the first answer of a role's provider.
     pub async fn ready(&self, location: &Arc<BucketLocation>) -> Result<Arc<Signers>, StoreError> {
         if let Self::Role { role, .. } = self {
