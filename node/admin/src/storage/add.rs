@@ -13,7 +13,7 @@ use node_session::{
         location,
         location::StorageKeys,
         name_taken,
-        probe::{ProbeResultJson, risk_warnings},
+        probe::{ProbeResultJson, require_role_credential, risk_warnings},
         storages,
     },
     terminal::{json_help, output::CommandOutput},
@@ -104,7 +104,8 @@ struct StartOverPlan<'a> {
 
 pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliError> {
     let mut storage = location::read_storage(&args.location.endpoint, &args.location.options, &args.name)?;
-    storage.set_flag(StorageFlag::Role, args.role.use_role == Some(true));
+    let asks_for_role = args.role.asks_for_role(&args.location.options.credential, &args.provision)?;
+    storage.set_flag(StorageFlag::Role, asks_for_role);
     let keys = StorageKeys::read(&args.location.options, &args.provision)?;
     if args.start_over && !confirm_start_over(&storage, args.yes, output) {
         return Ok(());
@@ -118,6 +119,10 @@ pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliE
         })
         .await?;
 
+    // A refill has warnings of its own, which a second attempt would not repeat.
+    if !args.refill {
+        require_role_credential(&storage, &findings)?;
+    }
     let possibly_unerased = relistings.iter().flat_map(|plan| &plan.possibly_unerased);
     let report = StorageAddReport {
         name: &storage.name,
@@ -223,6 +228,12 @@ fn result_text(args: &StorageAddArgs, storage: &Storage, is_known: bool) -> Stri
     }
     if args.refill {
         return refill_text(storage);
+    }
+    if is_known && storage.has_flag(StorageFlag::Role) {
+        return format!(
+            "Updated the storage {:?}: repository {}.\nThe orchestrators use their role for it, and store no key.",
+            storage.name, storage.repository
+        );
     }
     if is_known {
         return format!(

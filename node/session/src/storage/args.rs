@@ -24,13 +24,28 @@ pub struct UseRoleArgs {
     /// Store no key: each orchestrator gets its credential from the `[[bucket_role]]` in its own configuration.
     ///
     /// Your own credential only tests the bucket. --role-config implies this option. --adopt keeps a role, unless you
-    /// give --use-role=no.
+    /// give --use-role=no or create a key with --admin-credentials-file.
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes",
-          value_parser = crate::settings::units::parse_switch, conflicts_with = "admin_credentials_file")]
-    pub use_role: Option<bool>,
+          value_parser = crate::settings::units::parse_switch)]
+    use_role: Option<bool>,
 }
 
 impl UseRoleArgs {
+    /// Whether a role is asked for. It fails if another option says the opposite.
+    pub fn asks_for_role(&self, credential: &CredentialArgs, provision: &ProvisionArgs) -> Result<bool, CliError> {
+        match self.use_role {
+            Some(true) if provision.admin_credentials_file.is_some() => {
+                Err(CliError::usage("--admin-credentials-file creates a key, and --use-role stores none")
+                    .hint("To test the bucket with that credential, give it with --credentials-file."))
+            }
+            Some(false) if credential.role_config.is_some() => {
+                Err(CliError::usage("--use-role=no needs a key to store, and --role-config has none")
+                    .hint("Give the key with --credentials-file."))
+            }
+            use_role => Ok(use_role == Some(true)),
+        }
+    }
+
     /// Whether a location that has a role keeps it. A key that is created for the cluster replaces the role.
     pub fn keeps_role(&self, provision: &ProvisionArgs) -> bool {
         self.use_role.is_none() && provision.admin_credentials_file.is_none()

@@ -13,6 +13,8 @@ use serde::Serialize;
 
 use crate::{command, error::CliError, session::OperatorSession};
 
+const ROLE_CHECK: &str = "role";
+
 /// Probes a storage with a credential.
 #[env::boxed]
 pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Vec<ProbeResult>, CliError> {
@@ -57,7 +59,8 @@ fn with_credential_finding(
     findings
 }
 
-/// Returns a warning for each orchestrator that lacks a credential from its role, after a location with a role was added.
+/// Returns a finding for each orchestrator that lacks a credential from its role, after a location with a role was added.
+/// They are warnings if another orchestrator has one.
 #[env::boxed]
 pub async fn role_findings(session: &OperatorSession, location: &Storage) -> Vec<ProbeResult> {
     if !location.has_flag(StorageFlag::Role) {
@@ -70,19 +73,36 @@ pub async fn role_findings(session: &OperatorSession, location: &Storage) -> Vec
     let statuses = session.operator.call_each_node(&roster, wire::Status {}).await;
 
     let mut findings = Vec::new();
+    let mut has_credential = false;
     for ((node, _), status) in roster.nodes.iter().zip(statuses) {
-        let issues = status.map(|status| status.health_issues()).unwrap_or_default();
-        for issue in issues.iter().filter(|issue| issue.kind == IssueKind::Credential) {
-            let problem = ProblemText::from(issue);
-            let observation = format!("{}: {}", node.name, problem.summary());
-            findings.push(ProbeResult::warning(
-                "role",
-                escape_controls(&observation),
-                &escape_controls(&problem.next_step),
-            ));
+        let Ok(status) = status else { continue };
+        let mut issues = status.health_issues();
+        issues.retain(|issue| issue.kind == IssueKind::Credential);
+        has_credential |= issues.is_empty();
+        for problem in issues.iter().map(ProblemText::from) {
+            let observation = escape_controls(&format!("{}: {}", node.name, problem.summary())).into_owned();
+            findings.push(ProbeResult::warning(ROLE_CHECK, observation, &escape_controls(&problem.next_step)));
+        }
+    }
+    if !has_credential {
+        for finding in &mut findings {
+            finding.verdict = ProbeVerdict::Bad;
         }
     }
     findings
+}
+
+/// Fails if the findings of a location that was just recorded show that no orchestrator's role gives a credential.
+pub fn require_role_credential(location: &Storage, findings: &[ProbeResult]) -> Result<(), CliError> {
+    let is_unusable = |finding: &&ProbeResult| finding.check == ROLE_CHECK && finding.verdict == ProbeVerdict::Bad;
+    let Some(finding) = findings.iter().find(is_unusable) else { return Ok(()) };
+    let message =
+        format!("{:?} now uses a role, which works on no orchestrator. {}", location.name, finding.observation);
+    Err(CliError::invalid(message).hint(format!(
+        "{} Restart an orchestrator after you change its configuration. To store your key instead, repeat this command \
+         with --adopt --use-role=no.",
+        finding.consequence
+    )))
 }
 
 /// An error that names the storage's location.

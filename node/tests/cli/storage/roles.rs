@@ -8,16 +8,19 @@ use serde_json::json;
 use crate::{
     cures::advice::Issue,
     emergencies::recovery_kits,
-    support::fleet::{Fleet, Node, nuthatch, put, run},
+    support::{
+        fleet::{Fleet, Node, nuthatch, put, run},
+        waits::poll_slowly,
+    },
 };
 
 /// Makes the provider give a credential that lasts for an hour.
-fn provide_credential(fleet: &Fleet) {
+fn provide_credential(fleet: &Fleet, secret: &str) {
     let expiration = Timestamp::now() + SignedDuration::from_hours(1);
     let answer = json!({
         "Version": 1,
         "AccessKeyId": "the-access-key",
-        "SecretAccessKey": "the-secret-key",
+        "SecretAccessKey": secret,
         "Expiration": expiration.to_string(),
     });
     put(&fleet.path("answer"), &answer.to_string());
@@ -45,18 +48,22 @@ pub fn advice_cures_a_missing_role_and_an_absent_provider() {
     put(&fleet.path("source/note"), "a note");
 
     // The record alone turns no provider on, and the admin's key is not stored.
-    let added = fleet.add_storage("main", &["--adopt", "--use-role"]).well();
-    assert!(added["warnings"].to_string().contains("has no [[bucket_role]]"), "{added}");
+    let unusable = ["works on no orchestrator", "has no [[bucket_role]]"];
+    fleet.add_storage("main", &["--adopt", "--use-role"]).fails(1, "invalid", &unusable);
     // A later change of another setting stores no key either.
-    fleet.add_storage("main", &["--adopt"]).well();
+    fleet.add_storage("main", &["--adopt"]).fails(1, "invalid", &unusable);
     assert!(fleet.operator(&["storage", "list"]).well().to_string().contains("\"role\""));
     Issue::of_cluster(&fleet, "credential").advice("has no [[bucket_role]]").says("Check [[bucket_role]]");
 
     configure_role(&mut fleet);
     let issue = Issue::of_cluster(&fleet, "credential");
     issue.advice("cat has failed").says("and its provider");
-    provide_credential(&fleet);
+    provide_credential(&fleet, "a-wrong-key");
     issue.assert_clears();
+    // The bucket refuses that credential, so it is replaced long before the half of its life.
+    provide_credential(&fleet, "the-secret-key");
+    poll_slowly(|| fleet.operator(&["cluster", "status"]).json(), |status| status["problems"] == json!([]));
+    fleet.add_storage("main", &["--adopt"]).well();
     fleet.back_up("laptop").well();
 
     // A command uses the role of the file that it is given, and only for that role's prefix.
@@ -64,6 +71,9 @@ pub fn advice_cures_a_missing_role_and_an_absent_provider() {
     let address = |prefix: &str| format!("{}/bucket/{prefix}", fleet.storage.said[0]);
     let elsewhere = ["storage", "add", "other", "--endpoint", &address("other")];
     fleet.operator(&[&elsewhere[..], &role_config].concat()).fails(1, "invalid", &["has no [[bucket_role]]"]);
+
+    let without_key = ["storage", "add", "main", "--endpoint", &address("fleet"), "--adopt", "--use-role=no"];
+    fleet.operator(&[&without_key[..], &role_config].concat()).fails(2, "usage", &["needs a key"]);
 
     let mut restore = nuthatch();
     restore.args(["restore", "latest", &fleet.file("target"), "--json", "--kit-file", &fleet.file("kit")]);

@@ -191,7 +191,7 @@ pub async fn run(args: CopyAddArgs, output: CommandOutput) -> Result<(), CliErro
         }
         (None, None) => {
             let mut copy = location::read_storage(&endpoint, &options, &name)?;
-            copy.set_flag(StorageFlag::Role, role.use_role == Some(true));
+            copy.set_flag(StorageFlag::Role, role.asks_for_role(&options.credential, &provision)?);
             let keys = StorageKeys::read(&options, &provision)?;
             CopyTarget::Bucket(Box::new((copy, options, keys)))
         }
@@ -360,6 +360,7 @@ impl NewCopy {
         let submitted = session.operator.add_copy(copy, &credential, self.settings.apply(settings)).await;
         let location = submitted.map_err(|failure| advise_after_lost_reply(failure.into()))?;
         findings.extend(probe::role_findings(session, &location.storage).await);
+        probe::require_role_credential(&location.storage, &findings)?;
         let mut risks: Vec<String> = risk_warnings(&findings).collect();
         if location.storage.has_flag(StorageFlag::PlainHttp) {
             risks.push(PLAIN_HTTP_RISK.into());
