@@ -89,7 +89,7 @@ const STATES: [State; 9] = [
         ..BLOCKED
     },
     State { enter: |fleet| set(fleet, "least_version=0.1.0 quota=1MB"), word: "quota", badge: "Quota", ..BLOCKED },
-    State { enter: encrypt_the_files, word: "held", badge: "Held", ..CRITICAL },
+    State { enter: encrypt_the_files, word: "held", badge: "Ransomware?", ..CRITICAL },
     State { enter: lose_the_repository, word: "storage_unreachable", badge: "Storage unreachable", ..BLOCKED },
 ];
 
