@@ -58,7 +58,7 @@ fn the_list_leaves_out_revoked_machines_without_snapshots() {
     let clients = [named("gone1", true, 0), named("left", true, 1), named("gone2", true, 0), named("new", false, 0)];
     let text = list_text(&clients, NOW);
     let names: Vec<&str> = text.lines().filter_map(|line| line.split(' ').next()).collect();
-    assert_eq!(names, ["NAME", "left", "new", "Clients:"]);
+    assert_eq!(names, ["NAME", "left", "new", "", "Clients:"]);
     assert!(text.ends_with("with snapshots: 1. Revoked without snapshots, and listed only with --json: 2."), "{text}");
 }
 
