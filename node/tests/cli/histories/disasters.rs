@@ -247,12 +247,26 @@ impl Household {
         Ok(format!("{}{}", output(&previewed), output(&done)))
     }
 
+    /// A machine that has seen more rebuilds than the disk cannot tell this one from a replay, and is advised its kit.
+    fn accept_rebuild(&mut self, index: usize, reconnect: &str) -> Checked {
+        let name = self.machines[index].name;
+        let done = self.shell.run(name, &format!("{reconnect} --accept-rebuild"));
+        if !output(&done).contains("rebuilt twice from the same backup") {
+            return Rule::CommandSucceeds.require(done.code == 0, "the rebuild is not accepted");
+        }
+        self.shell.system(&format!("rm -rf {name}"));
+        let kit = self.machines[index].kit();
+        self.shell.succeed(name, &format!("recover --orchestrator 127.0.0.1:{} --kit-file {kit} --yes", self.port))?;
+        self.shell.succeed(name, "escrow consent --yes")?;
+        Ok(())
+    }
+
     /// Follows the errors of a machine whose keys, or whose knowledge of the root key, are newer than the disk.
     fn readmit(&mut self, index: usize) -> Checked {
         let name = self.machines[index].name;
         let reconnect = format!("reconnect 127.0.0.1:{}", self.port);
         if output(&self.shell.run(name, &reconnect)).contains("--accept-rebuild") {
-            self.shell.succeed(name, &format!("{reconnect} --accept-rebuild"))?;
+            self.accept_rebuild(index, &reconnect)?;
         }
         let done = self.shell.run(name, "snapshot list --latest 1 --json");
         if !json(&done)["snapshots"].is_null() {

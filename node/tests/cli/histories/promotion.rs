@@ -1,5 +1,7 @@
 //! Promotes a removable disk after the loss of the primary, and then moves the backups to the server's new disk.
 
+use std::path::PathBuf;
+
 use super::{
     household::Household,
     rules::{Checked, Rule},
@@ -10,6 +12,10 @@ use crate::support::fleet::Node;
 
 impl Household {
     pub fn promote_disk(&mut self) -> Checked {
+        // A new server cannot serve a disk that it has not adopted, and the advice for a refill leads to that.
+        if !self.disk_config(self.newest_disk).exists() {
+            return self.lose_primary();
+        }
         let survivors = self.expect_damage()?;
         let old_primary = text(&self.shell.list("storage copy list", "primaries")?[0]["name"]);
         self.replace_primary_disk()?;
@@ -52,9 +58,13 @@ impl Household {
         Rule::CommandSucceeds.require(done.code == 0 || was_killed_late, format!("`{line}` exits with {}", done.code))
     }
 
+    fn disk_config(&self, location: Location) -> PathBuf {
+        self.shell.path(format!("home/copy-{}.toml", self.disks[&location].port))
+    }
+
     /// Keeps a disk plugged in and served while `work` runs.
     fn serve_disk(&mut self, location: Location, work: impl FnOnce(&mut Self) -> Checked) -> Checked {
-        let config = self.shell.path(format!("home/copy-{}.toml", self.disks[&location].port));
+        let config = self.disk_config(location);
         self.shell.system(&format!("mount --bind {} usb", location.mount_point()));
         let node = Node::start_as(self.shell.program(ADMIN), &config, &["serving "]);
         let result = work(self);
