@@ -176,15 +176,15 @@ class Household:
         self.browser.open(self.page)
         self.browser.submit("input[name=password]", PASSWORD)
 
-    def follow_unlocked(self, selector: str) -> None:
+    def follow_unlocked(self, selector: str, text: str = "") -> None:
         """Follows a link, and gives the password again if the page is locked."""
-        self.browser.follow(selector)
+        self.browser.follow(selector, text)
         if self.browser.has("form.unlock input[name=passphrase]"):
             self.browser.submit("form.unlock input[name=passphrase]", PASSWORD)
 
     def open_machine(self, name: str) -> None:
         self.browser.open(self.page)
-        self.browser.follow("main a[href^='/fleet/']", name)
+        self.browser.follow("main tbody a[href^='/fleet/']", name)
 
     def add_machine(self, machine: Machine, accepts_key: bool = True) -> Machine:
         machine.check(f"echo written on {machine.name} >letter.txt", as_root=False)
@@ -235,8 +235,8 @@ class Household:
         return content
 
     def replace(self, name: str, machine: Machine, sheet: Sheet) -> None:
-        self.open_machine(name)
-        self.follow_unlocked("a#replace")
+        self.browser.open(self.page)
+        self.follow_unlocked("main a[href$='/recovery']", name)
         self.browser.click("#recovery button.primary")
         line = self.browser.text("#new-token")
 
