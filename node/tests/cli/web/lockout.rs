@@ -53,6 +53,10 @@ fn one_button_locks_a_machine_out_and_its_line_brings_back_the_good_state() {
     let restore = command.trim_start_matches("nuthatch ").replace("restored", &fleet.file("by-command"));
     fleet.client("desk", &split_line(&restore)).well();
     fleet.assert_restored("source", "by-command");
+    let snapshots = service.send("GET /fleet/desk/snapshots", unlocked, "").is(200, &[">Held<"]);
+    let newest = snapshots.between("/restore?snapshot=", "\"");
+    let warnings = ["This snapshot is from after that loss", "restore nothing on it"];
+    service.send(&format!("GET /fleet/desk/restore?snapshot={newest}"), unlocked, "").is(200, &warnings);
 
     service.send("POST /fleet/desk/lockout", unlocked, BUTTON).is(303, &[]);
     let page = service.send("GET /fleet/desk", unlocked, "").is(200, &["Pinned 1 good snapshot", "paste this line"]);

@@ -20,7 +20,7 @@ use protocol::{
     codec::blob::Blob,
     path::{OsStr, OsStrExt as _, StoredPath},
     record::RestoreSource,
-    replicated::Cause,
+    replicated::{Cause, SnapshotRecord},
     wire::Health,
 };
 use serde::Deserialize;
@@ -49,6 +49,10 @@ struct OrderRestorePage {
     has_snapshots: bool,
     /// Whether the form names no snapshot, and the newest ones are from after a loss.
     is_after_loss: bool,
+    /// Whether a hold keeps files that later backups have lost or replaced.
+    has_hold: bool,
+    /// Whether the chosen snapshot is one of those later backups.
+    is_chosen_after_loss: bool,
     is_absent_server: bool,
     may_order: bool,
     /// The step that would make the machine carry an order out, if it would refuse one now.
@@ -116,7 +120,8 @@ impl OrderRestorePage {
         }
         let health = machine.client.health().unwrap_or_default();
         let needs_sudo = machine_needs_sudo(&health);
-        let is_after_loss = snapshot.is_none() && has_earlier_good_state(&snapshots);
+        let has_hold = has_earlier_good_state(&snapshots);
+        let is_after_loss = snapshot.is_none() && has_hold;
         let has_last_good = can_restore_last_good(health.report.as_ref().map(|(_, report)| report));
         let by_id = if is_after_loss && !has_last_good {
             Moment::LastGood.newest_of_each_series(&snapshots).last().copied()
@@ -132,6 +137,8 @@ impl OrderRestorePage {
         let obstacle = obstacle(&health).or(is_after_loss.then_some("choose a held snapshot on the machine's page."));
         Ok(Self {
             is_after_loss,
+            has_hold,
+            is_chosen_after_loss: snapshot.is_some_and(SnapshotRecord::is_after_loss),
             taken: snapshot.map(|snapshot| RelativeTime::new(snapshot.taken_at(), fleet.now())),
             has_snapshots: !snapshots.is_empty(),
             is_absent_server: machine.is_absent_server(fleet).await,

@@ -11,6 +11,7 @@ use control::snapshots::{JobNames, has_named_job};
 use node_admin::client::{
     dispositions,
     forget::{ForgetPlan, ForgetRequest},
+    holds,
 };
 use node_host::human;
 use protocol::{
@@ -134,7 +135,11 @@ pub(crate) async fn show(
     let names = JobNames::of_client(&machine.client);
     let rows = listed[pager.range.clone()]
         .iter()
-        .map(|snapshot| SnapshotTableRow::new(&snapshot.record, snapshot.disposition, &names))
+        .map(|snapshot| SnapshotTableRow {
+            // A review gives the hold as a reason, and does not mark the record.
+            is_held: holds::is_held(snapshot),
+            ..SnapshotTableRow::new(&snapshot.record, snapshot.disposition, &names)
+        })
         .collect();
     let buttons = [("Pin", "pin"), ("Unpin", "unpin"), ("Forget", "forget"), ("Undelete", "undelete")];
     render(&SnapshotsPage {
