@@ -20,7 +20,7 @@ use protocol::{
     codec::blob::Blob,
     path::{OsStr, OsStrExt as _, StoredPath},
     record::RestoreSource,
-    replicated::{Cause, SnapshotRecord},
+    replicated::Cause,
     wire::Health,
 };
 use serde::Deserialize;
@@ -121,6 +121,7 @@ impl OrderRestorePage {
         let health = machine.client.health().unwrap_or_default();
         let needs_sudo = machine_needs_sudo(&health);
         let has_hold = has_earlier_good_state(&snapshots);
+        let good_snapshots = Moment::LastGood.snapshots(&snapshots);
         let is_after_loss = snapshot.is_none() && has_hold;
         let has_last_good = can_restore_last_good(health.report.as_ref().map(|(_, report)| report));
         let by_id = if is_after_loss && !has_last_good {
@@ -138,7 +139,7 @@ impl OrderRestorePage {
         Ok(Self {
             is_after_loss,
             has_hold,
-            is_chosen_after_loss: snapshot.is_some_and(SnapshotRecord::is_after_loss),
+            is_chosen_after_loss: snapshot.is_some_and(|chosen| !good_snapshots.contains(&chosen)),
             taken: snapshot.map(|snapshot| RelativeTime::new(snapshot.taken_at(), fleet.now())),
             has_snapshots: !snapshots.is_empty(),
             is_absent_server: machine.is_absent_server(fleet).await,

@@ -11,7 +11,6 @@ use control::snapshots::{JobNames, has_named_job};
 use node_admin::client::{
     dispositions,
     forget::{ForgetPlan, ForgetRequest},
-    holds,
 };
 use node_host::human;
 use protocol::{
@@ -133,11 +132,13 @@ pub(crate) async fn show(
     let href = with_query(&path, &[("forgotten", if query.forgotten { "true" } else { "" })]);
     let pager = TablePager::new(listed.len(), &query.page, &href);
     let names = JobNames::of_client(&machine.client);
+    // The records of a review do not say whether they are held.
+    let mut held = with_page_timeout(fleet.session.operator.snapshots(machine.id)).await?;
+    held.retain(SnapshotRecord::is_held);
     let rows = listed[pager.range.clone()]
         .iter()
         .map(|snapshot| SnapshotTableRow {
-            // A review gives the hold as a reason, and does not mark the record.
-            is_held: holds::is_held(snapshot),
+            is_held: held.iter().any(|record| record.id == snapshot.record.id),
             ..SnapshotTableRow::new(&snapshot.record, snapshot.disposition, &names)
         })
         .collect();
