@@ -211,34 +211,37 @@ impl Visitor {
                     tour.with_forms.push_back(address);
                 }
             } else if let Some(address) = tour.with_forms.pop_front() {
-                self.send_forms_of(&mut tour, &address, |form| finality(form) == 0);
+                // The links of each answer are read first, because the next form may forget what they lead to.
+                if self.send_next_form(&mut tour, &address, |form| finality(form) == 0) {
+                    tour.with_forms.push_front(address);
+                }
             } else {
                 break;
             }
         }
         for (_, identity, address) in final_forms {
-            self.send_forms_of(&mut tour, &address, |form| identity_of(form) == identity);
+            self.send_next_form(&mut tour, &address, |form| identity_of(form) == identity);
         }
         assert!(tour.errors.is_empty(), "{:#?}", tour.errors);
         tour
     }
 
-    /// Sends the new forms of a page. It loads the page again for each, because a button can withdraw the others.
-    fn send_forms_of(&mut self, tour: &mut Tour, address: &str, is_wanted: impl Fn(&Submission) -> bool) {
-        loop {
-            let mut page = self.get(address);
-            let Some(mut form) = next_form(tour, &page, address, &is_wanted) else { return };
-            // The answer may be a preview, whose own button follows.
-            for _ in 0..STEPS_MAX {
-                let request = format!("{:?} on {address}", form.label);
-                let action = form.action.clone();
-                page = self.submit(form, &page);
-                tour.read(&request, &page);
-                let continues = |next: &Submission| next.action == action && finality(next) == 0;
-                let Some(next) = next_form(tour, &page, &action, &continues) else { break };
-                form = next;
-            }
+    /// Sends a new form of a page, and returns whether there was one. It loads the page again, because a button can
+    /// withdraw the others.
+    fn send_next_form(&mut self, tour: &mut Tour, address: &str, is_wanted: impl Fn(&Submission) -> bool) -> bool {
+        let mut page = self.get(address);
+        let Some(mut form) = next_form(tour, &page, address, &is_wanted) else { return false };
+        // The answer may be a preview, whose own button follows.
+        for _ in 0..STEPS_MAX {
+            let request = format!("{:?} on {address}", form.label);
+            let action = form.action.clone();
+            page = self.submit(form, &page);
+            tour.read(&request, &page);
+            let continues = |next: &Submission| next.action == action && finality(next) == 0;
+            let Some(next) = next_form(tour, &page, &action, &continues) else { break };
+            form = next;
         }
+        true
     }
 }
 
