@@ -79,6 +79,7 @@ fn no_link_or_form_of_a_household_ends_in_an_error() {
     a_disk_comes_back(&mut home);
     pruning_is_off(&mut home);
     the_storage_is_full(&mut home);
+    a_snapshot_has_no_granted_folder(&mut home);
     the_server_is_rebuilt(&mut home);
 }
 
@@ -159,6 +160,14 @@ fn the_storage_is_full(home: &mut Home) {
     home.alerts.wait_for(&["/phone", "`sudo nuthatch storage usage main", "/fleet\n", "x-click: http://127.0.0.1"], 1);
     home.visitor.tour(false);
     home.server.json("storage usage --capacity 1TB");
+}
+
+/// The page cannot show that snapshot, so its link leads to a command.
+fn a_snapshot_has_no_granted_folder(home: &mut Home) {
+    home.server.sh("mkdir /srv/other && echo text >/srv/other/file");
+    let other = home.server.json("backup /srv/other")["snapshot"].as_str().unwrap().to_owned();
+    let command = format!("nuthatch restore {} restored", &other[..8]);
+    home.visitor.get(&format!("/fleet/server/restore?snapshot={other}")).is(200, &[&command]);
 }
 
 fn the_server_is_rebuilt(home: &mut Home) {

@@ -4,10 +4,10 @@ use actors_client::LocalLink;
 use node_admin::{client::lockout::unsaved_kit_warning, policy::server_grant};
 use node_session::lookup::clients;
 use protocol::{
-    ids::ClientId,
+    ids::{ClientId, SnapshotId},
     local::{
         Request,
-        files::{FileRequest, KnownSnapshots},
+        files::{FileRequest, KnownSnapshots, OwnExcerpt},
     },
     wire::ClientStatus,
 };
@@ -56,6 +56,14 @@ impl ChosenMachine {
         agent_snapshots.is_ok_and(|agent_snapshots| {
             agent_snapshots.list.records.last().is_some_and(|newest| newest.client == self.id)
         })
+    }
+
+    /// Whether the agent beside a household's service says that a snapshot has none of the page's folders.
+    pub(crate) async fn withholds_snapshot(id: SnapshotId) -> bool {
+        let agent = LocalLink::new(node_host::local::dialer());
+        let request = Request::Files(FileRequest::Excerpt(id));
+        let answer = with_page_timeout(agent.call::<Option<OwnExcerpt>>(&request)).await;
+        answer.is_ok_and(|own| own.is_none_or(|own| own.excerpt.path.0 != repo::GRANTED_EXCERPT_PATH.as_bytes()))
     }
 
     /// Whether it was a household's server, and no agent acts as it now. That is its state after a rebuild which has not

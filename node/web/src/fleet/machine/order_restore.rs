@@ -176,9 +176,11 @@ pub(crate) async fn show(
     Query(form): Query<OrderRestoreForm>,
 ) -> Result<Response, PageError> {
     let machine = ChosenMachine::find(&fleet, &name_or_id).await?;
-    let can_show_files =
-        page.is_own_machine(machine.id) || (page.offers_changes() && machine.is_households_server(&fleet).await);
-    if can_show_files {
+    let mut is_granted = page.offers_changes() && machine.is_households_server(&fleet).await;
+    if is_granted && let Ok(id) = form.snapshot.parse() {
+        is_granted = !ChosenMachine::withholds_snapshot(id).await;
+    }
+    if page.is_own_machine(machine.id) || is_granted {
         let files = with_query("/restore", &[("snapshot", &form.snapshot)]);
         return Ok(Redirect::to(&format!("{}{files}", page.base)).into_response());
     }
