@@ -120,8 +120,8 @@ pub enum Codec {
 }
 
 impl Default for Codec {
-    /// On source text, zstd level 1 saves nearly as much as level 3, at 1.6 times the speed.
+    /// On source trees and programs, zstd level 3 stores 4 to 10% less than level 1, and is 18 to 36% slower.
     fn default() -> Self {
-        Self::Zstd(1)
+        Self::Zstd(3)
     }
 }

@@ -8,7 +8,7 @@ use node_session::{
     command,
     error::{CliError, CommandExit},
     lookup::{choose, choose::PreviewJson, domain::domains},
-    options::{args::HomeArgs, value_parsers},
+    options::{args::HomeArgs, compression::Compression, value_parsers},
     session::OperatorSession,
     storage::storages,
     terminal::{json_help, output::CommandOutput},
@@ -54,8 +54,7 @@ pub async fn run(command: DomainCommand, output: CommandOutput) -> Result<Comman
 /// The domain's secrets are generated on this machine and encrypted for the admins and the root key. Tokens carry them
 /// to the clients, so the orchestrators never see them.
 ///
-/// Files are split into chunks of about 1 MiB (256 KiB to 4 MiB) and compressed with zstd at its fastest level, which
-/// keeps up with the disk and saves nearly as much as slower levels.
+/// Files are split into chunks of about 1 MiB (256 KiB to 4 MiB) and compressed with zstd.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<DomainCreateReport<'_>>("\
 Examples:
@@ -75,6 +74,9 @@ pub struct DomainCreateArgs {
     /// Raspberry Pi 4.
     #[arg(long, value_enum, ignore_case = true, default_value_t = CipherArg::Aes256Gcm)]
     cipher: CipherArg,
+    /// How strongly the data is compressed: zstd level 1, 3 or 9. It cannot be changed later.
+    #[arg(long, value_enum, value_name = "LEVEL", default_value_t = Compression::Default)]
+    compression: Compression,
     #[command(flatten)]
     home: HomeArgs,
 }
@@ -104,7 +106,7 @@ async fn create(args: DomainCreateArgs, output: CommandOutput) -> Result<(), Cli
     let (domain, storage) = OperatorSession::with(&args.home, async |session| {
         let names = async { Ok(storages(session).await?.into_iter().map(|storage| storage.name).collect()) };
         let storage = choose::named_or_only(args.storage.as_deref(), names, "storage", "storage add").await?;
-        Ok((session.create_domain(&args.name, &storage, trust, cipher).await?, storage))
+        Ok((session.create_domain(&args.name, &storage, trust, cipher, args.compression.codec()).await?, storage))
     })
     .await?;
     output.result_with_advice(

@@ -1,6 +1,7 @@
 //! The options and value parsers that several commands share.
 
 pub mod args;
+pub mod compression;
 pub mod download;
 pub mod paths;
 pub mod patterns;

@@ -2,7 +2,7 @@
 
 use protocol::{
     crypto::aead::Cipher,
-    record::{Domain, Trust},
+    record::{Codec, Domain, Trust},
 };
 
 use super::{find_among, storages};
@@ -17,6 +17,7 @@ impl OperatorSession {
         storage: &str,
         trust: Trust,
         cipher: Cipher,
+        codec: Codec,
     ) -> Result<Domain, CliError> {
         let _guard = self.home.lock()?;
         let all_storages = storages(self).await?;
@@ -24,6 +25,7 @@ impl OperatorSession {
         if domains(self).await?.iter().any(|domain| domain.name == name) {
             return Err(CliError::exists(format!("the domain {name:?} already exists: choose another name")));
         }
-        Ok(self.operator.add_domain(name, storage, trust, &self.operator.make_secrets(cipher)).await?)
+        let secrets = self.operator.make_secrets(cipher);
+        Ok(self.operator.add_domain_with_codec(name, storage, trust, codec, &secrets).await?)
     }
 }

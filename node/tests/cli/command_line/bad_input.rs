@@ -76,7 +76,12 @@ fn storages_that_cannot_be_used_are_not_added() {
     fleet.operator(&["domain", "create", "d", "--storage", "x"]).well();
     fleet.operator(&["domain", "create", "d", "--storage", "x"]).fails(1, "invalid", &["already"]);
     fleet.operator(&["token", "create", "--domain", "e"]).fails(1, "not_found", &["\"e\"", "domain list"]);
-    fleet.operator(&["domain", "create", "e"]).well();
+    fleet.operator(&["domain", "create", "e", "--compression", "fast"]).well();
+    let listed = fleet.operator(&["domain", "list"]).well();
+    for (name, codec) in [("d", "zstd-3"), ("e", "zstd-1")] {
+        let domain = listed["domains"].as_array().unwrap().iter().find(|domain| domain["name"] == name);
+        assert_eq!(domain.unwrap()["codec"], codec);
+    }
     fleet.operator(&["token", "create"]).fails(2, "usage", &["--domain", "\"d\"", "\"e\""]);
 }
 

@@ -125,6 +125,7 @@ fn setup_and_enroll_are_enough_for_a_scheduled_backup() {
     }
     let again = run(site.setup("--dir disk").arg("--json")).well();
     assert_eq!((&again["token"], &again["pruning"]), (&Value::Null, &Value::Bool(true)), "{again}");
+    site.run("setup --compression fast").fails(1, "invalid", &["another --compression", "domain list"]);
     site.run("setup --source /other").fails(1, "invalid", &["--source", "policy set"]);
     site.run("setup https://127.0.0.1:1/bucket").fails(1, "invalid", &["another storage"]);
     assert_eq!(site.run("snapshot retention a").well()["snapshots"].as_array().unwrap().len(), 1);
@@ -228,13 +229,19 @@ fn setup_resumes_after_a_failure_and_refuses_state_that_it_did_not_create() {
 
     // The cluster is made, and then its storage does not answer.
     put(&site.path("key"), "aws_access_key_id = a\naws_secret_access_key = b\n");
-    setup("http://127.0.0.1:1/bucket --credentials-file key").fails(1, "retry", &["again to continue"]);
+    setup("http://127.0.0.1:1/bucket --credentials-file key --compression strong").fails(
+        1,
+        "retry",
+        &["again to continue"],
+    );
     put(&site.path("disk/photo.jpg"), "not ours\n");
-    // The sources of the first attempt still apply.
+    // The sources and the compression of the first attempt still apply.
     let made = site.run(&format!("setup --dir disk --storage-port {}", reserve_port())).well();
     assert_eq!(made["storage"], site.path("disk/nuthatch").to_str().unwrap());
     setup("--dir other").fails(1, "invalid", &["another storage"]);
     let server = site.join(&made);
+    assert_eq!(site.run("domain list").well()["domains"][0]["codec"], "zstd-9");
+    site.run("setup --compression strong").well();
     let policy = site.run("policy get cluster").well().to_string();
     for path in ["source", "disk/nuthatch"] {
         assert!(policy.contains(site.path(path).to_str().unwrap()), "{policy}");

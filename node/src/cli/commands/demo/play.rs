@@ -26,7 +26,12 @@ use node_session::{
         progress::{ProgressLabel, run_with_progress},
     },
 };
-use protocol::{crypto::aead::Cipher, failure::Code, record::Trust, token::Token};
+use protocol::{
+    crypto::aead::Cipher,
+    failure::Code,
+    record::{Codec, Trust},
+    token::Token,
+};
 use repo::{BackupOutcome, CancellationToken, ReadData, RestoreOptions, RunProgress};
 
 use super::{
@@ -192,7 +197,7 @@ pub async fn set_up_cluster<T>(
             let ProbeResult { check, verdict, observation, consequence } = finding;
             output.note(&format!("  {check} ({verdict}): {observation} {consequence}"));
         }
-        session.create_domain(DOMAIN, "demo", Trust::Trusting, Cipher::Aes256Gcm).await?;
+        session.create_domain(DOMAIN, "demo", Trust::Trusting, Cipher::Aes256Gcm, Codec::default()).await?;
         then(&session).await
     }
     .await;

@@ -159,6 +159,7 @@ fn merge_choices(args: &SetupArgs, earlier: Option<&SetupState>, has_cluster: bo
         machines: args.machines.unwrap_or(before.machines),
         irreversible: args.irreversible || before.irreversible,
         recovery_key: before.recovery_key,
+        compression: args.compression.unwrap_or(before.compression),
     };
     let Some(earlier) = earlier else { return Ok(after) };
     let is_done = earlier.stage == SetupStage::Done;

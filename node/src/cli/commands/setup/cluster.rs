@@ -20,6 +20,7 @@ use node_session::{
     error::CliError,
     keys::root,
     lookup::domain::domains,
+    options::compression::Compression,
     session::OperatorSession,
     storage::{
         NewStorage,
@@ -120,11 +121,16 @@ pub async fn configure(
         let storage = own_storage(state, storages(session).await?)?;
         let name = session.operator.keyset().await?.1.name;
         let is_unfinished = state.stage < SetupStage::Done;
+        if let Some(wanted) = args.compression {
+            require_same_compression(session, &name, wanted, is_unfinished).await?;
+        }
         if is_unfinished {
             state.stage = SetupStage::StorageAdded;
             state.save(home)?;
             if domains(session).await?.is_empty() {
-                session.create_domain(&name, &storage.name, Trust::Trusting, node_host::fastest_cipher()).await?;
+                let cipher = node_host::fastest_cipher();
+                let codec = state.choices.compression.codec();
+                session.create_domain(&name, &storage.name, Trust::Trusting, cipher, codec).await?;
             }
             Box::pin(set_policy(session, Selector::Cluster, &answers.first_policy))
                 .await?
@@ -156,6 +162,23 @@ pub async fn configure(
         Ok(outcome)
     })
     .await
+}
+
+/// Refuses a `--compression` that the domain does not have and will not get. It asks the cluster, because `setup.json`
+/// does not know the level of a domain that an older release has created or a rebuild has brought back.
+async fn require_same_compression(
+    session: &OperatorSession,
+    name: &str,
+    wanted: Compression,
+    is_unfinished: bool,
+) -> Result<(), CliError> {
+    let domains = domains(session).await?;
+    let will_be_created = is_unfinished && domains.is_empty();
+    if will_be_created || domains.iter().any(|domain| domain.name == name && domain.codec == wanted.codec()) {
+        return Ok(());
+    }
+    Err(CliError::invalid("this server was set up with another --compression, which cannot be changed")
+        .hint(format!("Leave it out. {} shows the level.", command!("nuthatch domain list"))))
 }
 
 /// Describes the cluster as it is, without a token.

@@ -29,6 +29,7 @@ use node_session::{
     keys::kit::RecoveryKey,
     options::{
         args::{HomeArgs, RootKeyArgs},
+        compression::Compression,
         value_parsers::label,
     },
     storage::{
@@ -115,6 +116,9 @@ pub struct SetupArgs {
     /// The number of machines that may join with the first token, within seven days. Default: 5.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(TOKEN_USES_MAX)))]
     machines: Option<u32>,
+    /// How strongly the data is compressed: zstd level 1, 3 or 9. It cannot be changed later. Default: level 3.
+    #[arg(long, value_enum, value_name = "LEVEL")]
+    compression: Option<Compression>,
     /// Prune even if the storage deletes at once, so that a mistake cannot be undone.
     #[arg(long)]
     irreversible: bool,
@@ -149,11 +153,12 @@ pub struct SetupArgs {
 }
 
 /// The options, and groups of options, that describe a new cluster.
-const FOR_NEW_CLUSTER: [&str; 18] = [
+const FOR_NEW_CLUSTER: [&str; 19] = [
     "storage",
     "dir",
     "sources",
     "machines",
+    "compression",
     "irreversible",
     "recovery_key",
     "storage_port",

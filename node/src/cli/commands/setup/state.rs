@@ -8,7 +8,10 @@ use std::{
 
 use env::Disk as _;
 use node_host::DataDir;
-use node_session::{error::CliError, options::args::HomeArgs};
+use node_session::{
+    error::CliError,
+    options::{args::HomeArgs, compression::Compression},
+};
 use serde::{Deserialize, Serialize};
 
 const STATE_FILE: &str = "setup.json";
@@ -44,11 +47,21 @@ pub struct SetupChoices {
     /// Whether the domain gets a recovery key.
     #[serde(default)]
     pub recovery_key: bool,
+    /// The compression with which the domain is created. Once the domain exists, only its record counts.
+    #[serde(default)]
+    pub compression: Compression,
 }
 
 impl Default for SetupChoices {
     fn default() -> Self {
-        Self { name: "home".into(), sources: Vec::new(), machines: 5, irreversible: false, recovery_key: false }
+        Self {
+            name: "home".into(),
+            sources: Vec::new(),
+            machines: 5,
+            irreversible: false,
+            recovery_key: false,
+            compression: Compression::Default,
+        }
     }
 }
 

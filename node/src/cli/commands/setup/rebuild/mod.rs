@@ -73,7 +73,7 @@ pub struct RebuildArgs {
 }
 
 /// The options whose values a rebuild takes from the lost cluster.
-const FOR_FIRST_SERVER: [&str; 5] = ["name", "sources", "machines", "irreversible", "recovery_key"];
+const FOR_FIRST_SERVER: [&str; 6] = ["name", "sources", "machines", "compression", "irreversible", "recovery_key"];
 
 /// Whether the flags ask for a rebuild, or an earlier run has left one unfinished.
 pub fn is_wanted(args: &SetupArgs, earlier: Option<&SetupState>) -> Result<bool, CliError> {
@@ -105,6 +105,10 @@ pub async fn run(
     found_source: Option<RebuildSource>,
     output: CommandOutput,
 ) -> Result<CommandExit, CliError> {
+    // A rebuild that is continued, or that a terminal has offered, has no flag with which this one could conflict.
+    if args.compression.is_some() {
+        return Err(CliError::usage("a rebuild keeps the compression of each domain").hint("Leave --compression out."));
+    }
     // There is no plan if an earlier run has rebuilt the cluster, and only the last steps remain.
     let rolled_back = if args.rebuild.in_place { in_place::begin_again(home)? } else { None };
     let has_old_ledger = rolled_back.is_some();
