@@ -56,7 +56,7 @@ pub fn domain() -> Domain {
         repository: RepositoryId([1; 16]),
         trust: Trust::Trusting,
         chunker: Chunker::default(),
-        codec: Codec::Zstd(1),
+        codec: Codec::default(),
         generation: 0,
         more: Default::default(),
         index: Default::default(),

@@ -32,6 +32,7 @@ mod rules;
 mod sharing;
 mod sizes;
 mod slow_link;
+mod split_chunks;
 mod sqlite;
 mod support;
 mod unindexed;

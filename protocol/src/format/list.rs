@@ -18,7 +18,7 @@ pub const INLINE_ITEMS_MAX: usize = 64;
 /// A node is not cut before it has this many items.
 const NODE_ITEMS_MIN: usize = 256;
 /// A node is cut when it has this many: under 300 KiB.
-const NODE_ITEMS_MAX: usize = 4096;
+pub(super) const NODE_ITEMS_MAX: usize = 4096;
 /// One item in 1024 ends a node.
 const NODE_MASK: u32 = 1023;
 

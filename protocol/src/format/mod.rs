@@ -25,6 +25,7 @@ pub mod platform;
 pub mod pruned;
 pub mod reading;
 pub mod recovery_key;
+pub mod split;
 pub mod tree;
 
 use crate::codec::DecodeError;

@@ -83,6 +83,8 @@ pub const HYBRID_BOXES: u8 = 12;
 pub const BUCKET_ROLES: u8 = 12;
 /// The level from which the audit trail names the person for whom a key has signed.
 pub const PERSON_CLAIMS: u8 = 12;
+/// The level from which orchestrators count a split chunk as one when they measure a snapshot.
+pub const SPLIT_CHUNKS: u8 = 12;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

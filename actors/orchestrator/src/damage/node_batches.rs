@@ -3,7 +3,7 @@
 //! One lookup locates many batches, because each lookup may decrypt the whole index. The batches follow the order of the
 //! packs, so that a pack's nodes are read together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use probe::Limit;
 use protocol::{
@@ -44,6 +44,14 @@ pub struct NodeBatch {
     pub homes: BTreeMap<ChunkId, Vec<IndexLocation>>,
     /// The cost of reading one of them by its range.
     pub node_cost: u64,
+}
+
+impl NodeBatch {
+    /// The nodes whose stored length is at most this.
+    pub fn nodes_up_to(&self, len_max: u32) -> BTreeSet<ChunkId> {
+        let short_homes = self.homes.values().flatten().filter(|home| home.len <= len_max);
+        short_homes.map(|home| home.id).collect()
+    }
 }
 
 /// Divides the sorted nodes of a level into lookups.

@@ -3,13 +3,17 @@
 //! A snapshot's size is that of its base, plus the references in the tree nodes that only it has, minus those in the
 //! nodes that only the base has. So only the nodes that differ are read. The file chunks that lose references are the
 //! data that the snapshot lacks. Tree nodes do not count as lost, because they change with every timestamp.
+//!
+//! A split chunk counts as one chunk. If any part of it changes, all its bytes are lost, as those of a whole chunk would
+//! be, so splitting neither begins nor prevents a hold by bytes. By number, only those split chunks are lost that no
+//! others have replaced. That tells a database that was encrypted from one that changes everywhere each day.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use probe::Limit;
 use protocol::{
     failure::Failure,
-    format::node::NodeNeeds,
+    format::{node::NodeNeeds, split},
     ids::ChunkId,
     replicated::{Excluded, FileCounts, TreeSize},
 };
@@ -84,6 +88,8 @@ pub struct TreeComparison {
     pub lost: TreeSize,
     /// The tree nodes of the base that it lacks.
     pub lost_nodes: TreeSize,
+    /// The file chunks of the base that it lacks, or in which small chunks have changed.
+    pub changed_chunks: u64,
     /// The file chunks of the base whose ids it lacks. Moved data can count too.
     pub lost_ids: u64,
     /// The lost chunks of those directories and large files that have lost all their data.
@@ -196,40 +202,69 @@ impl ChunkBalance {
 struct ComparisonTotals {
     nodes: ReferenceDeltas,
     chunks: ReferenceDeltas,
+    /// The nodes of split chunks, of which only the bytes count.
+    split_nodes: ReferenceDeltas,
+    /// The small chunks of each split chunk, with the references that it gains or loses, and their total number.
+    split_chunks: Vec<(Vec<ChunkId>, i32)>,
+    small_chunk_count: usize,
     size: TreeSize,
     balance: ChunkBalance,
+    split_balance: ChunkBalance,
     lost_nodes: TreeSize,
     lost_ids: u64,
 }
 
 impl ComparisonTotals {
     fn pending_count(&self) -> usize {
-        self.nodes.0.len() + self.chunks.0.len()
+        self.nodes.0.len() + self.chunks.0.len() + self.split_nodes.0.len() + self.small_chunk_count
     }
 
     /// Moves the waiting references into the sums. Returns false if the length of a chunk is unknown.
     async fn resolve_pending(&mut self, trees: &dyn TreeSource) -> Result<bool, Failure> {
-        let mut ids = [self.nodes.ids(), self.chunks.ids()].concat();
+        let mut ids = [self.nodes.ids(), self.chunks.ids(), self.split_nodes.ids()].concat();
+        ids.extend(self.split_chunks.iter().flat_map(|(small_chunks, _)| small_chunks));
         ids.sort_unstable();
         ids.dedup();
         let lengths = trees.stored_lengths(&ids).await?;
-
-        for (id, references) in self.nodes.0.iter().chain(&self.chunks.0) {
-            let Some(length) = lengths.get(id) else { return Ok(false) };
-            self.size.chunks = self.size.chunks.saturating_add_signed(i64::from(*references));
-            self.size.bytes = self.size.bytes.saturating_add_signed(i64::from(*references) * i64::from(*length));
+        if !ids.iter().all(|id| lengths.contains_key(id)) {
+            return Ok(false);
         }
-        for (id, references) in std::mem::take(&mut self.nodes.0) {
-            let lost = u64::from(references.min(0).unsigned_abs());
-            self.lost_nodes.chunks = self.lost_nodes.chunks.saturating_add(lost);
-            self.lost_nodes.bytes = self.lost_nodes.bytes.saturating_add(lost * u64::from(lengths[&id]));
+
+        for (nodes, chunks_each) in [(&mut self.nodes, 1), (&mut self.split_nodes, 0)] {
+            for (id, references) in std::mem::take(&mut nodes.0) {
+                add_references(&mut self.size, references, chunks_each, lengths[&id]);
+                add_references(&mut self.lost_nodes, references.min(0).saturating_neg(), chunks_each, lengths[&id]);
+            }
         }
         for (id, references) in std::mem::take(&mut self.chunks.0) {
-            self.lost_ids = self.lost_ids.saturating_add(references.min(0).unsigned_abs().into());
+            self.count_chunk(references, lengths[&id]);
             self.balance.add(&id, lengths[&id], references);
+        }
+        self.small_chunk_count = 0;
+        for (small_chunks, references) in std::mem::take(&mut self.split_chunks) {
+            // The small chunks identify it, because the id of their list changes with the client's keys.
+            let mut identity = blake3::Hasher::new();
+            let mut length = 0_u32;
+            for id in &small_chunks {
+                identity.update(&id.0);
+                length = length.saturating_add(lengths[id]);
+            }
+            self.count_chunk(references, length);
+            self.split_balance.add(&ChunkId(identity.finalize().into()), length, references);
         }
         Ok(true)
     }
+
+    fn count_chunk(&mut self, references: i32, length: u32) {
+        add_references(&mut self.size, references, 1, length);
+        self.lost_ids = self.lost_ids.saturating_add(references.min(0).unsigned_abs().into());
+    }
+}
+
+/// Adds gained (positive) or lost (negative) references to something of this length, which counts as `chunks_each`.
+fn add_references(size: &mut TreeSize, references: i32, chunks_each: i64, length: u32) {
+    size.chunks = size.chunks.saturating_add_signed(i64::from(references) * chunks_each);
+    size.bytes = size.bytes.saturating_add_signed(i64::from(references) * i64::from(length));
 }
 
 /// Compares the tree below `roots` with the one below `base`, which has `base_size`. None if data of either is missing.
@@ -241,12 +276,15 @@ pub async fn compare_trees(
     base_size: TreeSize,
     identity: ChunkIdentity,
 ) -> Result<Option<TreeComparison>, Failure> {
-    let balance = ChunkBalance::new(identity, BALANCE_MAX);
     let mut totals = ComparisonTotals {
         nodes: ReferenceDeltas::default(),
         chunks: ReferenceDeltas::default(),
+        split_nodes: ReferenceDeltas::default(),
+        split_chunks: Vec::new(),
+        small_chunk_count: 0,
         size: base_size,
-        balance,
+        balance: ChunkBalance::new(identity, BALANCE_MAX),
+        split_balance: ChunkBalance::new(identity, BALANCE_MAX),
         lost_nodes: TreeSize::default(),
         lost_ids: 0,
     };
@@ -255,18 +293,30 @@ pub async fn compare_trees(
     // The new tree's references count as positive and the base's as negative, so shared subtrees cancel out.
     level.add(roots, 1);
     level.add(base, -1);
+    let mut wrapped_lists = BTreeSet::new();
     while !level.0.is_empty() {
         let mut next_level = ReferenceDeltas::default();
+        let wrapped_in_level = std::mem::take(&mut wrapped_lists);
         for nodes in node_batches::split_into_lookups(&level.ids()) {
             let Some(batches) = trees.locate_nodes(nodes, WalkReach::for_base(base)).await? else { return Ok(None) };
             for mut batch in batches {
+                let short_nodes = batch.nodes_up_to(split::WRAPPER_BYTES_MAX);
                 let mut add_node = |node: ChunkId, needs: NodeNeeds| {
                     let references = level.0.get(&node).copied().unwrap_or(0);
                     next_level.add(&needs.nodes, references);
-                    totals.chunks.add(&needs.chunks, references);
-                    totals.nodes.add(&[node], references);
-                    if references < 0 && !needs.chunks.is_empty() && replaced.len() < REPLACED_NODES_MAX {
-                        replaced.push(ReplacedNode::of(&needs.chunks));
+                    if short_nodes.contains(&node) && split::has_wrapper_needs(&needs) {
+                        totals.split_nodes.add(&[node], references);
+                        wrapped_lists.extend(needs.nodes);
+                    } else if wrapped_in_level.contains(&node) {
+                        totals.split_nodes.add(&[node], references);
+                        totals.small_chunk_count += needs.chunks.len();
+                        totals.split_chunks.push((needs.chunks, references));
+                    } else {
+                        totals.chunks.add(&needs.chunks, references);
+                        totals.nodes.add(&[node], references);
+                        if references < 0 && !needs.chunks.is_empty() && replaced.len() < REPLACED_NODES_MAX {
+                            replaced.push(ReplacedNode::of(&needs.chunks));
+                        }
                     }
                     check_id_count(level.0.len() + next_level.0.len() + totals.pending_count())
                 };
@@ -291,16 +341,19 @@ pub async fn compare_trees(
         return Ok(None);
     }
 
-    let ComparisonTotals { size, balance, lost_nodes, lost_ids, .. } = totals;
+    let ComparisonTotals { size, balance, split_balance, lost_nodes, lost_ids, .. } = totals;
     let lost = balance.lost();
+    let split_lost = split_balance.lost();
+    let split_gained = split_balance.gained();
     let wiped: u64 = replaced.iter().filter(|node| balance.is_wiped(node)).map(|node| node.chunks).sum();
     Ok(Some(TreeComparison {
         size,
-        lost,
+        lost: lost.plus(TreeSize { chunks: split_lost.chunks.saturating_sub(split_gained), ..split_lost }),
         lost_nodes,
+        changed_chunks: lost.chunks.saturating_add(split_lost.chunks),
         lost_ids,
         wiped: wiped.min(lost.chunks),
-        gained: balance.gained(),
+        gained: balance.gained().saturating_add(split_gained.saturating_sub(split_lost.chunks)),
     }))
 }
 

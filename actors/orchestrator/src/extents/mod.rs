@@ -270,7 +270,11 @@ async fn compare_with_base(
     let ErasureSizes { remaining, erased } =
         base.erasure.unwrap_or(ErasureSizes { remaining: base_size, erased: TreeSize::default() });
     let compared = compare_trees(trees, roots, &base.roots, remaining, identity).await?;
-    Ok(compared.map(|compared| TreeComparison { lost: compared.lost.plus(erased), ..compared }))
+    Ok(compared.map(|compared| TreeComparison {
+        lost: compared.lost.plus(erased),
+        changed_chunks: compared.changed_chunks.saturating_add(erased.chunks),
+        ..compared
+    }))
 }
 
 /// Measures a tree. None if it has lost data. If only its predecessor has, the whole tree is read.
@@ -302,7 +306,7 @@ async fn measure_tree(
         let change = PartialChange {
             files: tree.files.unwrap_or_default(),
             is_count_comparable: base.files.is_some(),
-            lost_chunks: if has_own_check { compared.lost_ids } else { compared.lost.chunks },
+            lost_chunks: if has_own_check { compared.lost_ids } else { compared.changed_chunks },
             wiped_chunks: compared.wiped,
             gained_chunks: compared.gained,
         };

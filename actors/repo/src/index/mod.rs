@@ -146,6 +146,11 @@ impl ChunkIndex {
         }
     }
 
+    /// Whether the index had any segment when the run started.
+    pub(crate) fn has_earlier_segments(&self) -> bool {
+        !self.initial_segments.is_empty()
+    }
+
     /// Returns one location for each chunk, in the order of `ids`.
     #[env::boxed]
     pub async fn locate_all(&self, ids: &[ChunkId]) -> Result<Vec<Option<ChunkLocation>>, RepoError> {

@@ -8,6 +8,7 @@ use std::{
 
 use env::files::Kind as FileKind;
 use proptest::sample::Index;
+use protocol::record::Chunker;
 use repo::{
     BackupCheckpoint, BackupRun, CancellationToken, IndexSegments, PackJournal, RepoContext, RepoError, RepoErrorKind,
     RestoreOptions, RestoreRun, RunProgress, StoredPack,
@@ -18,9 +19,9 @@ use crate::{
     prune::{self, Packs},
     small,
     support::{
-        MemoryCache, World,
+        MemoryCache, World, domain,
         files::{MemoryFiles, Seen},
-        noise,
+        keys, noise,
     },
 };
 
@@ -42,6 +43,18 @@ pub enum Edit {
     Patch {
         seed: u64,
         at: Index,
+    },
+    /// Overwrites a few bytes in several places.
+    Overwrite {
+        seed: u64,
+    },
+    Truncate {
+        at: Index,
+    },
+    /// Gives the file the name of another, or copies it there.
+    Move {
+        to: u8,
+        is_copy: bool,
     },
     Sparse {
         seed: u64,
@@ -85,10 +98,12 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub fn new() -> Self {
+    pub fn new(chunker: Chunker) -> Self {
+        let mut world = small::world();
+        world.context.keys = Arc::new(keys(domain(chunker)));
         let cluster = Cluster::default();
         let journal = Arc::default();
-        let mut machine = Self { cluster, world: small::world(), journal, checkpoint: None, has_lost_pack: false };
+        let mut machine = Self { cluster, world, journal, checkpoint: None, has_lost_pack: false };
         for (file, len) in [(0, 110_000), (1, 40_000), (2, 9_000)] {
             machine.edit(file, &Edit::Write { seed: file.into(), len });
         }
@@ -98,14 +113,28 @@ impl Machine {
     pub fn edit(&mut self, file: u8, edit: &Edit) {
         self.checkpoint = None;
         let files = &self.world.files;
-        let path = format!("{SOURCE}/d{}/f{file}", file / 2);
+        let path_of = |file: u8| format!("{SOURCE}/d{}/f{file}", file / 2);
+        let path = path_of(file);
         let exists = files.metadata(path.as_ref()).is_ok();
+        let mut old = if exists { files.read(&path) } else { Vec::new() };
         match *edit {
             Edit::Write { seed, len } => files.write(path, noise(seed, len)),
             Edit::Patch { seed, at } => {
-                let old = if exists { files.read(&path) } else { Vec::new() };
                 let (head, tail) = old.split_at(at.index(old.len() + 1));
                 files.write(path, [head, &noise(100 + seed, 3000), tail].concat());
+            }
+            Edit::Overwrite { seed } => {
+                for byte in old.iter_mut().skip(seed as usize * 1500).step_by(13_000) {
+                    *byte ^= 1;
+                }
+                files.write(path, old);
+            }
+            Edit::Truncate { at } => files.write(path, &old[..at.index(old.len() + 1)]),
+            Edit::Move { to, is_copy } => {
+                if exists && !is_copy {
+                    files.unlink(path);
+                }
+                files.write(path_of(to), old);
             }
             Edit::Sparse { seed } => {
                 files.write_sparse(path, 200_000, &[(0, noise(seed, 20_000)), (100_000, noise(seed + 1, 20_000))]);
@@ -174,6 +203,12 @@ impl Machine {
             }
         }
         panic!("the backup does not finish");
+    }
+
+    /// The number of chunks that the newest snapshot needs.
+    pub fn newest_chunk_count(&self) -> usize {
+        let roots = self.cluster.kept.last().unwrap().roots.clone();
+        Packs::read(&self.world).mark(&self.world, roots).live.len()
     }
 
     /// Deletes a pack. The orchestrators notice that only if a commit has put it into the index.

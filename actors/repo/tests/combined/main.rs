@@ -16,7 +16,14 @@ mod support;
 
 use proptest::{collection::vec, prelude::*, sample::Index};
 
+use protocol::record::Chunker;
+
 use self::machine::{Edit, Ending, Machine};
+
+/// These chunks are too small to be split.
+const TINY_CHUNKS: Chunker = Chunker { min: 256, average: 1 << 10, max: 4 << 10 };
+/// The smallest that are split.
+const SPLITTABLE_CHUNKS: Chunker = Chunker { min: 4 << 10, average: 16 << 10, max: 64 << 10 };
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -64,9 +71,21 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// A day in the life of a database: a change, perhaps some other step, and a backup.
+fn database_day() -> impl Strategy<Value = [Step; 3]> {
+    let edit = prop_oneof![
+        5 => (0..8_u64).prop_map(|seed| Edit::Overwrite { seed }),
+        2 => (0..4_u64, any::<Index>()).prop_map(|(seed, at)| Edit::Patch { seed, at }),
+        1 => any::<Index>().prop_map(|at| Edit::Truncate { at }),
+        2 => (0..2_u8, any::<bool>()).prop_map(|(to, is_copy)| Edit::Move { to, is_copy }),
+    ];
+    let bytes = prop_oneof![30_000..90_000_u64, Just(u64::MAX)];
+    (0..2_u8, edit, step(), bytes)
+        .prop_map(|(file, edit, step, bytes)| [Step::Edit(file, edit), step, Step::Finish(bytes)])
+}
+
 /// Plays a history, which ends with a complete backup. Returns the number of packs that were pruned.
-async fn play(steps: &[Step]) -> usize {
-    let mut machine = Machine::new();
+async fn play(machine: &mut Machine, steps: &[Step]) -> usize {
     let mut pruned = 0;
     for step in steps.iter().chain([&Step::Finish(u64::MAX)]) {
         match step {
@@ -83,7 +102,11 @@ async fn play(steps: &[Step]) -> usize {
 }
 
 fn run(steps: &[Step]) -> usize {
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(play(steps))
+    run_on(&mut Machine::new(TINY_CHUNKS), steps)
+}
+
+fn run_on(machine: &mut Machine, steps: &[Step]) -> usize {
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(play(machine, steps))
 }
 
 proptest! {
@@ -91,6 +114,17 @@ proptest! {
     #[test]
     fn every_kept_snapshot_restores_after_every_step(steps in vec(step(), 4..16)) {
         run(&steps);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 8, max_shrink_iters: 200, ..ProptestConfig::default() })]
+    #[test]
+    fn every_version_of_a_file_with_split_chunks_restores(days in vec(database_day(), 4..10)) {
+        let mut machine = Machine::new(SPLITTABLE_CHUNKS);
+        run_on(&mut machine, &[Step::Finish(u64::MAX), Step::Edit(0, Edit::Overwrite { seed: 0 })]);
+        prop_assert!(machine.newest_chunk_count() > 100, "the first edit has split no chunk");
+        run_on(&mut machine, days.as_flattened());
     }
 }
 

@@ -5,6 +5,7 @@ mod support;
 
 mod exclusions;
 mod partial;
+mod split_chunks;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,10 +22,12 @@ use protocol::{
     failure::Failure,
     format::{
         commit::CommitObject,
+        index::PackRow,
         keys::{Generation, IndexKeys, KeeperKey},
         node, pack,
     },
     ids::ChunkId,
+    names::ObjectKey,
     record::{Chunker, Domain},
     replicated::TreeSize,
     time::UnixMillis,
@@ -36,6 +39,7 @@ use super::{
     MeasuredPredecessor, MeasuredTree, NodeBatch, NodeVisitor, SnapshotMeasurement, TreeSource, WalkReach,
     measure_tree, tree_of,
 };
+use crate::index::store::IndexLocation;
 
 /// Chunks are 256 times smaller than by default, so a megabyte here stands for a quarter of a gigabyte.
 const CHUNKER: Chunker = Chunker { min: 1 << 10, average: 4 << 10, max: 16 << 10 };
@@ -46,6 +50,7 @@ struct MemoryTrees {
     keeper: KeeperKey,
     trees: BTreeMap<u64, MeasuredTree>,
     chunks: BTreeMap<ChunkId, Bytes>,
+    locations: BTreeMap<ChunkId, IndexLocation>,
     /// The number of index lookups for nodes.
     lookups: AtomicUsize,
 }
@@ -58,7 +63,7 @@ impl TreeSource for MemoryTrees {
 
     async fn locate_nodes(&self, nodes: &[ChunkId], _: WalkReach) -> Result<Option<Vec<NodeBatch>>, Failure> {
         self.lookups.fetch_add(1, Ordering::Relaxed);
-        let homes = nodes.iter().map(|id| (*id, Vec::new())).collect();
+        let homes = nodes.iter().map(|id| (*id, vec![self.locations[id]])).collect();
         Ok(Some(vec![NodeBatch { homes, node_cost: 0 }]))
     }
 
@@ -93,10 +98,19 @@ fn index_keys() -> IndexKeys {
 
 impl Machine {
     fn new() -> Self {
-        let world = World::with_chunker(CHUNKER);
+        Self::with_chunker(CHUNKER)
+    }
+
+    fn with_chunker(chunker: Chunker) -> Self {
+        let world = World::with_chunker(chunker);
         let keeper = world.context.keys.keeper_key();
-        let trees =
-            MemoryTrees { keeper, trees: BTreeMap::new(), chunks: BTreeMap::new(), lookups: AtomicUsize::new(0) };
+        let trees = MemoryTrees {
+            keeper,
+            trees: BTreeMap::new(),
+            chunks: BTreeMap::new(),
+            locations: BTreeMap::new(),
+            lookups: AtomicUsize::new(0),
+        };
         let changes = SeriesChanges::default();
         Self {
             world,
@@ -133,7 +147,7 @@ impl Machine {
     /// Gives the domain its second generation.
     fn rotate(&mut self) {
         let generations = [support::generation(), Generation { number: 1, secret: [8; 32], ..support::generation() }];
-        let domain = Domain { generation: 1, ..support::domain(CHUNKER) };
+        let domain = Domain { generation: 1, ..self.world.context.keys.domain().clone() };
         let author = support::author(self.world.context.keys.client(), 4, 7);
         self.world.context.keys = Arc::new(RepoKeys::new(domain, author, &generations, index_keys()).unwrap());
     }
@@ -149,7 +163,12 @@ impl Machine {
         let objects = &self.world.objects;
         for path in objects.paths("/pack/").into_iter().filter(|path| self.indexed_packs.insert(path.clone())) {
             let bytes = objects.whole(&path);
-            for row in pack::decrypt_table(&index_keys(), &bytes).unwrap().0 {
+            let (rows, tail) = pack::decrypt_table(&index_keys(), &bytes).unwrap();
+            let pack = PackRow { name: path.parse::<ObjectKey>().unwrap().name, len: bytes.len() as u32, tail };
+            for row in rows {
+                self.trees
+                    .locations
+                    .insert(row.id, IndexLocation { id: row.id, pack, offset: row.offset, len: row.len });
                 self.trees.chunks.insert(row.id, bytes.slice(row.offset as usize..(row.offset + row.len) as usize));
             }
         }

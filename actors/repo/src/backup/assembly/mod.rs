@@ -28,6 +28,7 @@ use protocol::{
         manifest::{BackupStats, Omissions},
         node::{Node, NodeNeeds},
         platform::NotStoredCounts,
+        split,
         tree::{Branch, Entry, EntryContent, NodeBuilder},
     },
     ids::ChunkId,
@@ -203,10 +204,7 @@ impl SnapshotAssembler {
         let mut chunks = chunks.into_iter();
         for item in items {
             match item {
-                WalkItem::Chunk => {
-                    let chunk = chunks.next().ok_or_else(|| RepoError::internal("a batch is missing a chunk"))?;
-                    self.append_chunk(chunk, &ciphertext)?;
-                }
+                WalkItem::Chunk => self.append_chunk(&mut chunks, &ciphertext)?,
                 item => self.apply_item(item)?,
             }
         }
@@ -294,10 +292,32 @@ impl SnapshotAssembler {
         Ok(())
     }
 
-    /// Appends a chunk to the current file. Its part of `ciphertext` goes into the data pack only if it is new, and
-    /// this backup has not packed it already.
-    fn append_chunk(&mut self, chunk: EncryptedChunk, ciphertext: &[u8]) -> Result<(), RepoError> {
-        let EncryptedChunk { reference, new_ciphertext, looks_encrypted } = chunk;
+    /// Appends the next plaintext chunk to the current file, which takes one whole chunk or several small ones.
+    fn append_chunk(
+        &mut self,
+        chunks: &mut impl Iterator<Item = EncryptedChunk>,
+        ciphertext: &[u8],
+    ) -> Result<(), RepoError> {
+        let mut small_chunks = Vec::new();
+        loop {
+            let chunk = chunks.next().ok_or_else(|| RepoError::internal("a batch is missing a chunk"))?;
+            let is_continued = chunk.is_continued;
+            let piece = self.pack_chunk(chunk, ciphertext);
+            if !is_continued && small_chunks.is_empty() {
+                return self.append_piece(piece);
+            }
+            small_chunks.push(piece);
+            if !is_continued {
+                let wrapper = split::wrap(&small_chunks, &mut |node| self.store_node(node))?;
+                return self.append_piece(wrapper);
+            }
+        }
+    }
+
+    /// Returns the piece for a chunk. Its part of `ciphertext` goes into the data pack only if it is new, and this
+    /// backup has not packed it already.
+    fn pack_chunk(&mut self, chunk: EncryptedChunk, ciphertext: &[u8]) -> Piece {
+        let EncryptedChunk { reference, new_ciphertext, looks_encrypted, .. } = chunk;
         // Only a file's first chunk decides whether it counts as encrypted, which is a sign of ransomware.
         self.file_looks_encrypted.get_or_insert(looks_encrypted);
         self.stats.bytes_read += u64::from(reference.len);
@@ -314,7 +334,7 @@ impl SnapshotAssembler {
                 self.close_pack(PackKind::Data);
             }
         }
-        self.append_piece(Piece::Chunk(reference))
+        Piece::Chunk(reference)
     }
 
     /// Appends a piece to the current file.

@@ -3,7 +3,7 @@
 //! Invariant: the batches of a backup are numbered without gaps, and their items,
 //! in that order, are one depth-first walk of the source in the order of names.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::ops::Range;
 
 use protocol::{
     codec::blob::Blob,
@@ -29,7 +29,7 @@ pub enum WalkItem {
     DisplacedCount(u64),
     /// The directory ends.
     LeaveDirectory,
-    /// The next chunk of the batch is the next of the file being read.
+    /// The next plaintext chunk of the batch is the next of the file being read.
     Chunk,
     /// The file being read goes on with a hole of this many bytes.
     Hole(u64),
@@ -97,10 +97,8 @@ pub struct PlaintextBatch {
     pub is_last: bool,
     /// The buffer with the file data. It is empty if nothing was read.
     pub data: PooledBuffer,
-    /// The range of each chunk in `data`, in order.
-    pub chunk_ranges: Vec<Range<usize>>,
-    /// The indexes of the chunks to encrypt with the client's own secret.
-    pub private_chunks: BTreeSet<usize>,
+    /// The chunks in `data`, in order.
+    pub chunks: Vec<PlaintextChunk>,
     /// The walk items that the chunks belong to.
     pub items: Vec<WalkItem>,
     /// About how many bytes the items take.
@@ -109,7 +107,33 @@ pub struct PlaintextBatch {
     pub problems: FileProblems,
 }
 
-/// A chunk that was either encrypted or deduplicated.
+/// A chunk as the reader has cut it.
+#[derive(Debug, Clone)]
+pub struct PlaintextChunk {
+    /// Its bytes in the batch's data.
+    pub range: Range<usize>,
+    pub file_offset: u64,
+    /// Whether it is encrypted with the client's own secret.
+    pub is_private: bool,
+    pub split_rule: SplitRule,
+}
+
+/// The condition under which a chunk is stored as small chunks, unless the backup knows it as a whole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SplitRule {
+    /// Its file is too short to gain.
+    Never,
+    /// The index must have some of its small chunks, and lack the whole. That finds a renamed or copied file.
+    IfStoredSplit,
+    /// The index must lack the whole. The parent has a similar chunk, and the file keeps changing.
+    UnlessStoredWhole,
+    /// As above, unless the parent has all its small chunks. The file may have been restored to an older version.
+    AtOnceIfUnchanged,
+    /// The parent has a similar split chunk, so the whole is not worth its compression.
+    AtOnce,
+}
+
+/// A whole or small chunk that was either encrypted or deduplicated.
 #[derive(Debug)]
 pub struct EncryptedChunk {
     pub reference: ChunkRef,
@@ -118,6 +142,8 @@ pub struct EncryptedChunk {
     /// Whether a file that starts with it looks encrypted. False for a chunk that is older than this backup and the
     /// interrupted ones before it, or that was known.
     pub looks_encrypted: bool,
+    /// Whether the next chunk is a further small chunk of the same plaintext chunk.
+    pub is_continued: bool,
 }
 
 /// A batch after compression and encryption.

@@ -5,27 +5,22 @@
 
 use std::sync::Arc;
 
-use protocol::{
-    format::chunk::{self, ChunkRef, MessageKey, Under},
-    ids::LeaseId,
-    limits,
-};
+use protocol::{format::chunk, ids::LeaseId, limits};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
-    batch::{EncryptedBatch, EncryptedChunk, PlaintextBatch},
+    batch::{EncryptedBatch, EncryptedChunk, PlaintextBatch, SplitRule},
+    batch_encryption::{BatchEncryption, ChunkState, EncryptionTools, PendingChunk},
     worker_pool::WorkerLoad,
     writer::WriterMessage,
 };
 use crate::{
-    backup::parents::known_chunks::KnownChunks,
     buffers::{BufferPool, PooledBuffer},
     context::RepoContext,
     encrypt::ChunkEncryptor,
     error::RepoError,
     index::ChunkIndex,
-    keys::RepoKeys,
 };
 
 /// The most by which a batch's ciphertext exceeds its plaintext: the overhead of each chunk, and the space that zstd
@@ -45,7 +40,9 @@ pub struct EncryptRequest {
 pub struct EncryptWorkerArguments {
     pub context: RepoContext,
     pub index: Arc<ChunkIndex>,
-    pub known_chunks: Arc<KnownChunks>,
+    pub tools: Arc<EncryptionTools>,
+    /// See `BackupRun::may_split_chunks`.
+    pub may_split_chunks: bool,
     /// The lease of the last complete snapshot.
     pub last_complete_lease: Option<LeaseId>,
     pub buffers: Arc<BufferPool>,
@@ -59,18 +56,6 @@ pub struct EncryptWorkerState {
     arguments: EncryptWorkerArguments,
     /// `None` while it is in use on a blocking thread.
     encryptor: Option<ChunkEncryptor>,
-}
-
-/// The state that moves to the blocking thread.
-struct BatchEncryption {
-    encryptor: ChunkEncryptor,
-    batch: PlaintextBatch,
-    ciphertext: PooledBuffer,
-    chunks: Vec<EncryptedChunk>,
-    /// Indexes of the chunks that are known only from the parent snapshot.
-    unconfirmed_chunks: Vec<usize>,
-    /// Indexes of the chunks to record as confirmed in `KnownChunks`.
-    chunks_to_remember: Vec<usize>,
 }
 
 impl Actor for EncryptWorker {
@@ -121,42 +106,26 @@ impl EncryptWorkerArguments {
         mut credit: OwnedSemaphorePermit,
     ) -> Result<(ChunkEncryptor, EncryptedBatch), RepoError> {
         let mut ciphertext = PooledBuffer::default();
-        if !batch.chunk_ranges.is_empty() {
+        if !batch.chunks.is_empty() {
             ciphertext = self.buffers.take(batch.data.len() + CIPHERTEXT_MARGIN_BYTES);
             ciphertext.clear();
         }
-        let chunks = Vec::with_capacity(batch.chunk_ranges.len());
-        let mut encryption = BatchEncryption {
-            encryptor,
-            batch,
-            ciphertext,
-            chunks,
-            unconfirmed_chunks: Vec::new(),
-            chunks_to_remember: Vec::new(),
-        };
-        let keys = self.context.keys.clone();
-        let known_chunks = self.known_chunks.clone();
-        encryption = self
-            .context
-            .run_blocking(move || encryption.encrypt_unknown_chunks(&keys, &known_chunks).map(|()| encryption))
-            .await?;
-
-        let missing_chunks = self.deduplicate_by_index(&mut encryption).await?;
-        if !missing_chunks.is_empty() {
-            let keys = self.context.keys.clone();
-            encryption = self
-                .context
-                .run_blocking(move || encryption.encrypt_chunks(&keys, &missing_chunks).map(|()| encryption))
-                .await?;
-        }
-        // Each of these is now in the index or about to be uploaded, so later batches can reuse it without a lookup.
-        for &chunk_index in &encryption.chunks_to_remember {
-            let chunk = &encryption.chunks[chunk_index];
-            let needs_index_lookup = false;
-            self.known_chunks.insert(chunk.reference, needs_index_lookup);
+        let chunks = Vec::with_capacity(batch.chunks.len());
+        let encryption = BatchEncryption { tools: self.tools.clone(), encryptor, batch, ciphertext, chunks };
+        let (mut encryption, ()) = self.run_step(encryption, BatchEncryption::encrypt_unknown_chunks).await?;
+        self.deduplicate_by_index(&mut encryption).await?;
+        encryption = self.split_new_chunks(encryption).await?;
+        if encryption.chunks.iter().any(|chunk| chunk.state == ChunkState::Missing) {
+            (encryption, ()) = self.run_step(encryption, BatchEncryption::encrypt_missing_chunks).await?;
         }
 
         let BatchEncryption { encryptor, batch, mut ciphertext, chunks, .. } = encryption;
+        // Each of these is now in the index or about to be uploaded, so later batches can reuse it without a lookup.
+        for chunk in chunks.iter().filter(|chunk| chunk.state != ChunkState::Confirmed) {
+            let needs_index_lookup = false;
+            self.tools.known_chunks.insert(chunk.encrypted.reference, needs_index_lookup);
+        }
+        let chunks: Vec<EncryptedChunk> = chunks.into_iter().map(|chunk| chunk.encrypted).collect();
         if chunks.iter().all(|chunk| chunk.new_ciphertext.is_none()) {
             ciphertext = PooledBuffer::default();
         }
@@ -167,91 +136,66 @@ impl EncryptWorkerArguments {
         Ok((encryptor, EncryptedBatch { number, is_last, ciphertext, chunks, items, items_bytes, problems, credit }))
     }
 
+    /// Runs one step of the encryption on a blocking thread.
+    async fn run_step<T: Send + 'static>(
+        &self,
+        mut encryption: BatchEncryption,
+        step: impl FnOnce(&mut BatchEncryption) -> Result<T, RepoError> + Send + 'static,
+    ) -> Result<(BatchEncryption, T), RepoError> {
+        self.context.run_blocking(move || step(&mut encryption).map(|result| (encryption, result))).await
+    }
+
     /// Looks up new and unconfirmed chunks in the index. An unconfirmed chunk was not encrypted, because a parent
-    /// snapshot has it. Returns the positions of those that the index lacks, which must be encrypted after all.
-    async fn deduplicate_by_index(&self, encryption: &mut BatchEncryption) -> Result<Vec<usize>, RepoError> {
-        let new_chunks =
-            (0..encryption.chunks.len()).filter(|chunk_index| encryption.chunks[*chunk_index].new_ciphertext.is_some());
-        let chunks_to_look_up: Vec<usize> =
-            new_chunks.chain(std::mem::take(&mut encryption.unconfirmed_chunks)).collect();
-        let ids: Vec<_> =
-            chunks_to_look_up.iter().map(|chunk_index| encryption.chunks[*chunk_index].reference.id).collect();
+    /// snapshot has it.
+    async fn deduplicate_by_index(&self, encryption: &mut BatchEncryption) -> Result<(), RepoError> {
+        let chunks: Vec<&mut PendingChunk> =
+            encryption.chunks.iter_mut().filter(|chunk| chunk.state == ChunkState::NeedsLookup).collect();
+        let ids: Vec<_> = chunks.iter().map(|chunk| chunk.encrypted.reference.id).collect();
         let storing_leases = self.index.find_reusable(&ids).await?;
-        let mut missing_chunks = Vec::new();
-        for (chunk_index, storing_lease) in chunks_to_look_up.into_iter().zip(storing_leases) {
-            let chunk = &mut encryption.chunks[chunk_index];
+        for (PendingChunk { encrypted, state, .. }, storing_lease) in chunks.into_iter().zip(storing_leases) {
+            *state = ChunkState::LookedUp;
             if storing_lease.is_some() {
                 // The storage has it, so its ciphertext is not uploaded.
-                chunk.new_ciphertext = None;
+                encrypted.new_ciphertext = None;
                 // Only data since the last complete snapshot is a sign of ransomware. That includes the chunks which an
                 // interrupted backup has stored under a later lease.
-                chunk.looks_encrypted &= storing_lease > self.last_complete_lease;
-            } else if chunk.new_ciphertext.is_none() {
-                // It was skipped as a chunk of the parent snapshot, but the index does not offer it.
-                missing_chunks.push(chunk_index);
+                encrypted.looks_encrypted &= storing_lease > self.last_complete_lease;
+            } else if encrypted.new_ciphertext.is_none() {
+                *state = ChunkState::Missing;
             }
         }
-        Ok(missing_chunks)
+        Ok(())
     }
-}
 
-impl BatchEncryption {
-    /// Encrypts the chunks of the batch that `known_chunks` lacks, and reuses the references of the others. Those that
-    /// are known only from a parent snapshot are listed for a lookup in the index.
-    fn encrypt_unknown_chunks(&mut self, keys: &RepoKeys, known_chunks: &KnownChunks) -> Result<(), RepoError> {
-        for chunk_index in 0..self.batch.chunk_ranges.len() {
-            let secret = self.secret_for_chunk(keys, chunk_index);
-            let plaintext = &self.batch.data[self.batch.chunk_ranges[chunk_index].clone()];
-            let key = keys.chunk_key(secret)?.message_key(plaintext);
-            // Unchanged data keeps its id after a rotation. With a new one it would count as lost, and cause a hold.
-            let known =
-                known_chunks.get(&key).or_else(|| known_chunks.get_from_before_rotation(keys, secret, plaintext));
-            let chunk = match known {
-                Some(known_chunk) => {
-                    if known_chunk.needs_index_lookup {
-                        self.unconfirmed_chunks.push(chunk_index);
-                        self.chunks_to_remember.push(chunk_index);
-                    }
-                    EncryptedChunk { reference: known_chunk.reference, new_ciphertext: None, looks_encrypted: false }
-                }
-                None => {
-                    self.chunks_to_remember.push(chunk_index);
-                    self.encrypt_chunk(keys, chunk_index, secret, key)?
-                }
+    /// Splits the chunks that the index lacks, if their file is edited in place or is stored in small chunks already.
+    async fn split_new_chunks(&self, mut encryption: BatchEncryption) -> Result<BatchEncryption, RepoError> {
+        let is_edited = |position: &usize| {
+            self.may_split_chunks && encryption.batch.chunks[*position].split_rule != SplitRule::IfStoredSplit
+        };
+        let (mut to_split, unrelated): (Vec<usize>, Vec<usize>) =
+            encryption.new_splittable_chunks().into_iter().partition(is_edited);
+
+        if !unrelated.is_empty() && self.index.has_earlier_segments() {
+            let probed = unrelated.clone();
+            let probes;
+            (encryption, probes) = self.run_step(encryption, move |encryption| encryption.probe_ids(&probed)).await?;
+            let (positions, ids): (Vec<usize>, Vec<_>) = probes.into_iter().unzip();
+            let answers = positions.into_iter().zip(self.index.find_reusable(&ids).await?);
+            let found: Vec<usize> = answers.filter_map(|(position, lease)| lease.map(|_| position)).collect();
+            // The probed bytes of one chunk may have changed, so its neighbours in the file speak for it too.
+            let chunks = &encryption.batch.chunks;
+            let are_neighbours = |one: &usize, next: &usize| {
+                chunks[*one].file_offset + chunks[*one].range.len() as u64 == chunks[*next].file_offset
             };
-            self.chunks.push(chunk);
+            let runs = unrelated.chunk_by(are_neighbours);
+            to_split.extend(runs.filter(|run| run.iter().any(|position| found.contains(position))).flatten());
+            to_split.sort_unstable();
         }
-        Ok(())
-    }
 
-    fn secret_for_chunk(&self, keys: &RepoKeys, chunk_index: usize) -> Under {
-        if self.batch.private_chunks.contains(&chunk_index) {
-            keys.newest_own_secret()
-        } else {
-            keys.newest_data_secret()
+        if !to_split.is_empty() {
+            (encryption, ()) = self.run_step(encryption, move |encryption| encryption.split_chunks(&to_split)).await?;
+            self.deduplicate_by_index(&mut encryption).await?;
         }
-    }
-
-    fn encrypt_chunks(&mut self, keys: &RepoKeys, chunk_indexes: &[usize]) -> Result<(), RepoError> {
-        for &chunk_index in chunk_indexes {
-            let ChunkRef { under: secret, key, .. } = self.chunks[chunk_index].reference;
-            self.chunks[chunk_index] = self.encrypt_chunk(keys, chunk_index, secret, key)?;
-        }
-        Ok(())
-    }
-
-    fn encrypt_chunk(
-        &mut self,
-        keys: &RepoKeys,
-        chunk_index: usize,
-        secret: Under,
-        key: MessageKey,
-    ) -> Result<EncryptedChunk, RepoError> {
-        let plaintext = &self.batch.data[self.batch.chunk_ranges[chunk_index].clone()];
-        let start = self.ciphertext.len();
-        let reference =
-            self.encryptor.encrypt_chunk((keys.chunk_key(secret)?, secret), key, plaintext, &mut self.ciphertext);
-        let looks_encrypted = super::file_type::looks_encrypted(plaintext);
-        Ok(EncryptedChunk { reference, new_ciphertext: Some(start..self.ciphertext.len()), looks_encrypted })
+        Ok(encryption)
     }
 }

@@ -8,10 +8,12 @@
 //! the upload. Nothing else bounds the mailboxes.
 
 pub(super) mod batch;
+mod batch_encryption;
 mod encrypt_worker;
 mod file_type;
 pub(super) mod memory;
 pub(super) mod reader;
+mod small_chunks;
 pub(super) mod supervisor;
 pub(super) mod upload;
 mod worker_pool;

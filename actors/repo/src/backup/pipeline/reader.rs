@@ -10,8 +10,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     batch::PlaintextBatch,
+    batch_encryption::EncryptionTools,
     encrypt_worker::{EncryptRequest, EncryptWorker, EncryptWorkerArguments},
     memory::PipelineMemory,
+    small_chunks::SmallChunkCutter,
     supervisor::BackupSupervisorMessage,
     worker_pool::{self, WorkerLoad, WorkerPool},
     writer::WriterMessage,
@@ -45,6 +47,8 @@ pub struct ReaderArguments {
     pub tree_reader: TreeReader,
     pub known_chunks: Arc<KnownChunks>,
     pub known_tree_nodes: Arc<KnownChunks>,
+    /// See `BackupRun::may_split_chunks`.
+    pub may_split_chunks: bool,
     /// The lease of the last complete snapshot.
     pub last_complete_lease: Option<LeaseId>,
     /// Chunks of the parents that were lost since.
@@ -93,6 +97,7 @@ impl Actor for BackupReader {
             tree_reader,
             known_chunks,
             known_tree_nodes,
+            may_split_chunks,
             last_complete_lease,
             suspects,
             memory: PipelineMemory { credit, buffers, .. },
@@ -101,13 +106,16 @@ impl Actor for BackupReader {
             supervisor,
         } = arguments;
 
+        let small_cutter = SmallChunkCutter::new(&context.keys);
+        let tools = Arc::new(EncryptionTools { keys: context.keys.clone(), known_chunks, small_cutter });
         let mut encrypt_workers = WorkerPool::new();
         for _ in 0..context.cores() {
             let load = WorkerLoad::default();
             let arguments = EncryptWorkerArguments {
                 context: context.clone(),
                 index: index.clone(),
-                known_chunks: known_chunks.clone(),
+                tools: tools.clone(),
+                may_split_chunks,
                 last_complete_lease,
                 buffers: buffers.clone(),
                 writer: writer.clone(),
@@ -207,7 +215,7 @@ impl ReaderState {
     /// part once that has read its bytes.
     async fn send_to_encrypt_worker(&mut self, batch: PlaintextBatch) -> Result<(), RepoError> {
         let mut credit = self.batch_credit.take().ok_or_else(|| RepoError::internal("a batch has no memory budget"))?;
-        let data_len = batch.chunk_ranges.last().map_or(0, |range| range.end);
+        let data_len = batch.chunks.last().map_or(0, |chunk| chunk.range.end);
         // A buffer counts whole, because earlier batches have filled it. The ciphertext may need a second one.
         let batch_credit = (2 * batch.data.len() + batch.items_bytes).min(credit.num_permits());
         let batch_credit =

@@ -7,6 +7,7 @@ use protocol::{
         list::Item as _,
         manifest::ExcludedFiles,
         node::NodeNeeds,
+        split,
         tree::{Entry, EntryContent},
     },
     ids::ChunkId,
@@ -79,6 +80,8 @@ impl ExcludedSize {
     /// Adds file chunks, and the lists of large files with all that they name.
     async fn add_contents(&mut self, view: &SnapshotView, references: NodeNeeds) -> Result<(), RepoError> {
         let NodeNeeds { nodes: mut piece_lists, mut chunks } = references;
+        self.data.chunks += chunks.len() as u64;
+        let mut is_wrapped = false;
         loop {
             self.unmeasured_chunks.extend(chunks.drain(..).map(|id| UnmeasuredChunk {
                 id,
@@ -89,9 +92,17 @@ impl ExcludedSize {
                 self.measure_chunks(view).await?;
             }
             let Some(id) = piece_lists.pop() else { return Ok(()) };
-            self.node_shares += WHOLE_SHARE;
             self.unmeasured_chunks.push(UnmeasuredChunk { id, is_node: true, share: WHOLE_SHARE });
             let list_references = unless_damaged(view.trees.read_needs(&id).await)?.unwrap_or_default();
+            // A split chunk counts as one chunk, with its wrapper and the list that follows that.
+            let is_wrapper = split::has_wrapper_needs(&list_references);
+            if is_wrapped && !is_wrapper {
+                self.data.chunks += 1;
+            } else if !is_wrapper {
+                self.node_shares += WHOLE_SHARE;
+                self.data.chunks += list_references.chunks.len() as u64;
+            }
+            is_wrapped = is_wrapper;
             piece_lists.extend(list_references.nodes);
             chunks = list_references.chunks;
         }
@@ -106,7 +117,6 @@ impl ExcludedSize {
             if chunk.is_node {
                 self.node_bytes += bytes;
             } else {
-                self.data.chunks += 1;
                 self.data.bytes += bytes;
             }
         }

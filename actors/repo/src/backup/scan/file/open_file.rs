@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     backup::{
-        pipeline::batch::WalkItem,
+        pipeline::batch::{SplitRule, WalkItem},
         scan::{
             output::batch_builder::{BatchBuilder, BatchPosition},
             sqlite::SqliteRole,
@@ -26,6 +26,8 @@ use crate::{
 pub const CHANGED_FILE_RETRIES: u32 = 2;
 /// Shorter holes are read as zeros, which compress well and avoid fragmenting the file into many pieces.
 pub const HOLE_BYTES_MIN: u64 = 64 << 10;
+/// The length, in average chunks, from which a file's chunks may be split. A shorter file has too few lengths to compare.
+const SPLIT_FILE_CHUNKS_MIN: u64 = 2;
 
 /// A file being read.
 pub struct OpenSourceFile {
@@ -123,6 +125,11 @@ impl OpenSourceFile {
         let has_reliable_timestamps = true;
         let open_file = Self::new(PathBuf::new(), Blob::default(), file, metadata, has_reliable_timestamps);
         Self { is_stream: true, previous_chunks: Some(PreviousChunks::default()), ..open_file }
+    }
+
+    /// Its chunks in the parents, for another attempt to read it.
+    pub fn rewound_previous_chunks(&self) -> PreviousChunks {
+        self.previous_chunks.as_ref().map(PreviousChunks::rewound).unwrap_or_default()
     }
 
     /// Records that the file begins at the present end of a batch.
@@ -254,7 +261,16 @@ impl OpenSourceFile {
         while self.uncut_offset < batch.data().len() {
             let uncut_data = &batch.data()[self.uncut_offset..];
             let Some(chunk_len) = self.next_chunk_len(batch.cutter(), uncut_data, is_end_of_data) else { return };
-            batch.add_chunk(self.uncut_offset..self.uncut_offset + chunk_len, self.metadata.len);
+            let file_offset = self.bytes_read - uncut_data.len() as u64;
+            let is_content_defined = chunk_len < uncut_data.len().min(batch.cutter().max_len());
+            let rule_by_parent = match &mut self.previous_chunks {
+                Some(previous_chunks) => previous_chunks.advance(chunk_len, is_content_defined, &self.metadata),
+                None => SplitRule::IfStoredSplit,
+            };
+            let is_short = self.metadata.len < SPLIT_FILE_CHUNKS_MIN * batch.cutter().average_len() as u64;
+            let split_rule = if is_short { SplitRule::Never } else { rule_by_parent };
+            let range = self.uncut_offset..self.uncut_offset + chunk_len;
+            batch.add_chunk(range, file_offset, self.metadata.len, split_rule);
             self.uncut_offset += chunk_len;
         }
     }
@@ -275,9 +291,6 @@ impl OpenSourceFile {
             return None;
         };
         self.scanned_len = 0;
-        if let Some(previous_chunks) = &mut self.previous_chunks {
-            previous_chunks.lengths.advance(chunk_len);
-        }
         Some(chunk_len)
     }
 }

@@ -1,8 +1,11 @@
-//! Predicts the length of a modified file's next chunk from the lengths that its chunks had in the parent snapshot.
+//! Compares the lengths of a modified file's chunks with those in the parent snapshot.
 //!
-//! Checking a predicted boundary reads a few bytes, whereas a scan reads the whole chunk (RapidCDC; Ni and Jiang,
-//! 2019). A prediction can pass over a boundary that an edit has created. A backup without this parent then cuts
-//! that one chunk differently, and stores it again.
+//! They predict the next boundary. Checking that reads a few bytes, whereas a scan reads the whole chunk (RapidCDC; Ni
+//! and Jiang, 2019). A prediction can pass over a boundary that an edit has created. A backup without this parent then
+//! cuts that one chunk differently, and stores it again.
+//!
+//! They also tell an edit from a replacement. Boundaries depend on the content, so an edited chunk keeps about its
+//! length, and a file that is compressed or encrypted anew has unrelated lengths.
 
 use std::collections::VecDeque;
 
@@ -10,35 +13,75 @@ use std::collections::VecDeque;
 const PREDICTED_BYTES_MIN: usize = 64 << 10;
 /// The number of lengths that are kept, which covers the look-ahead even with chunks of the smallest size.
 const LENGTHS_MAX: usize = 2048;
+/// Two lengths are similar if they differ by at most one part in this many. Under 1% of unrelated chunks are.
+const SIMILAR_DIVISOR: usize = 256;
+
+/// The relation of a chunk to the one that the parent has in its place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Likeness {
+    Unrelated,
+    /// It is that chunk or an edit of it.
+    Whole,
+    /// The same, and the parent has split that chunk.
+    Split,
+}
+
+#[derive(Clone, Copy)]
+struct PreviousLength {
+    len: usize,
+    is_split: bool,
+}
 
 /// The previous lengths of the chunks around the read position, in order.
 #[derive(Default)]
 pub struct PreviousLengths {
-    lengths: VecDeque<usize>,
+    lengths: VecDeque<PreviousLength>,
     /// The index of the chunk that is expected next.
     next_index: usize,
+    /// Whether the last chunk was similar to the expected one.
+    was_last_similar: bool,
 }
 
 impl PreviousLengths {
     /// Appends the length of the parent's next chunk.
-    pub fn push(&mut self, len: usize) {
+    pub fn push(&mut self, len: usize, is_split: bool) {
         if self.lengths.len() == LENGTHS_MAX {
             self.lengths.pop_front();
             self.next_index = self.next_index.saturating_sub(1);
         }
-        self.lengths.push_back(len);
+        self.lengths.push_back(PreviousLength { len, is_split });
     }
 
     /// The likely length of the next chunk.
     pub fn predict_next(&self) -> Option<usize> {
-        self.lengths.get(self.next_index).copied().filter(|len| *len >= PREDICTED_BYTES_MIN)
+        self.lengths.get(self.next_index).map(|previous| previous.len).filter(|len| *len >= PREDICTED_BYTES_MIN)
     }
 
-    /// Moves past a chunk that was cut. Lengths rarely repeat, so a known one finds the position again after an edit.
-    pub fn advance(&mut self, len: usize) {
-        let mut candidates = (self.next_index..self.lengths.len()).chain(0..self.next_index);
-        let matching_index = candidates.find(|index| self.lengths[*index] == len);
-        self.next_index = (matching_index.unwrap_or(self.next_index) + 1).min(self.lengths.len());
+    /// Moves past a chunk that was cut. A length that is not content-defined, such as the rest of a file, proves less.
+    pub fn advance(&mut self, len: usize, is_content_defined: bool) -> Likeness {
+        let is_similar = |previous: &PreviousLength| previous.len.abs_diff(len) <= len / SIMILAR_DIVISOR;
+        let expected = self.lengths.get(self.next_index).copied().filter(is_similar);
+        let was_last_similar = std::mem::replace(&mut self.was_last_similar, expected.is_some());
+        let Some(expected) = expected else {
+            // Lengths rarely repeat, so the closest one finds the position again after an insertion or a deletion.
+            let candidates = (self.next_index..self.lengths.len()).chain(0..self.next_index);
+            let closest = candidates.min_by_key(|index| self.lengths[*index].len.abs_diff(len));
+            let matching_index = closest.filter(|index| is_similar(&self.lengths[*index]));
+            self.next_index = (matching_index.unwrap_or(self.next_index) + 1).min(self.lengths.len());
+            return Likeness::Unrelated;
+        };
+
+        self.next_index += 1;
+        // One similar length may be chance, so something must confirm it.
+        let is_exact = is_content_defined && expected.len == len;
+        let is_next_split = self.lengths.get(self.next_index).is_some_and(|next| next.is_split);
+        if expected.is_split {
+            Likeness::Split
+        } else if is_exact || was_last_similar || is_next_split {
+            Likeness::Whole
+        } else {
+            Likeness::Unrelated
+        }
     }
 }
 
@@ -46,12 +89,15 @@ impl PreviousLengths {
 mod tests {
     use super::*;
 
-    const BASE: usize = PREDICTED_BYTES_MIN;
+    /// The length of the parent's chunk with this number. Neighbours are not similar.
+    fn len_of(number: usize) -> usize {
+        PREDICTED_BYTES_MIN + 1000 * number
+    }
 
     fn previous(count: usize) -> PreviousLengths {
         let mut previous = PreviousLengths::default();
         for number in 0..count {
-            previous.push(BASE + number);
+            previous.push(len_of(number), number == 9);
         }
         previous
     }
@@ -59,30 +105,50 @@ mod tests {
     #[test]
     fn prediction_follows_edits_insertions_and_deletions() {
         let mut previous = previous(10);
-        assert_eq!(previous.predict_next(), Some(BASE));
+        assert_eq!(previous.predict_next(), Some(len_of(0)));
 
         // The first chunk has a new length, and two chunks were inserted after it.
-        previous.advance(1);
-        assert_eq!(previous.predict_next(), Some(BASE + 1));
-        previous.advance(2);
-        previous.advance(3);
-        previous.advance(BASE + 1);
-        assert_eq!(previous.predict_next(), Some(BASE + 2));
+        previous.advance(1, true);
+        assert_eq!(previous.predict_next(), Some(len_of(1)));
+        previous.advance(2, true);
+        previous.advance(3, true);
+        previous.advance(len_of(1), true);
+        assert_eq!(previous.predict_next(), Some(len_of(2)));
 
-        // Five chunks were deleted.
-        previous.advance(BASE + 7);
-        assert_eq!(previous.predict_next(), Some(BASE + 8));
-        previous.advance(BASE + 9);
-        previous.advance(4);
+        // Five chunks were deleted, and a row was added to the next.
+        previous.advance(len_of(7) + 90, true);
+        assert_eq!(previous.predict_next(), Some(len_of(8)));
+        previous.advance(len_of(9), true);
+        previous.advance(4, true);
         assert_eq!(previous.predict_next(), None);
+    }
+
+    #[test]
+    fn one_similar_length_is_no_sign_of_an_edit() {
+        let mut previous = previous(10);
+        let chunks = [
+            (len_of(0), false, Likeness::Unrelated),
+            (1, true, Likeness::Unrelated),
+            (len_of(2), true, Likeness::Whole),
+            (1, true, Likeness::Unrelated),
+            (len_of(4) + 90, true, Likeness::Unrelated),
+            (len_of(5) - 90, true, Likeness::Whole),
+            (len_of(6) + 400, true, Likeness::Unrelated),
+            (1, true, Likeness::Unrelated),
+            (len_of(8) + 90, true, Likeness::Whole),
+            (len_of(9) + 90, true, Likeness::Split),
+        ];
+        for (number, (len, is_content_defined, likeness)) in chunks.into_iter().enumerate() {
+            assert_eq!(previous.advance(len, is_content_defined), likeness, "chunk {number}");
+        }
     }
 
     #[test]
     fn old_lengths_are_dropped_without_losing_the_position() {
         let mut previous = previous(LENGTHS_MAX);
-        previous.advance(BASE + 5);
-        previous.push(1);
+        previous.advance(len_of(5), true);
+        previous.push(1, false);
         assert_eq!(previous.lengths.len(), LENGTHS_MAX);
-        assert_eq!(previous.predict_next(), Some(BASE + 6));
+        assert_eq!(previous.predict_next(), Some(len_of(6)));
     }
 }

@@ -1,6 +1,6 @@
 //! Fills one batch after the other with file data, the ranges of its chunks, and the items of the walk.
 
-use std::{collections::BTreeSet, io, ops::Range, sync::Arc};
+use std::{io, ops::Range, sync::Arc};
 
 use env::files::SourceFile;
 use probe::Limit;
@@ -12,7 +12,7 @@ use protocol::{
 };
 
 use crate::{
-    backup::pipeline::batch::{PlaintextBatch, WalkItem},
+    backup::pipeline::batch::{PlaintextBatch, PlaintextChunk, SplitRule, WalkItem},
     buffers::{BufferPool, PooledBuffer},
     chunker::ChunkCutter,
     keys::RepoKeys,
@@ -107,11 +107,9 @@ impl BatchBuilder {
     }
 
     /// Makes a range of the data the next chunk of a file. The file's length decides which secret encrypts it.
-    pub fn add_chunk(&mut self, range: Range<usize>, file_len: u64) {
-        if self.keys.encrypts_privately(file_len) {
-            self.batch.private_chunks.insert(self.batch.chunk_ranges.len());
-        }
-        self.batch.chunk_ranges.push(range);
+    pub fn add_chunk(&mut self, range: Range<usize>, file_offset: u64, file_len: u64, split_rule: SplitRule) {
+        let is_private = self.keys.encrypts_privately(file_len);
+        self.batch.chunks.push(PlaintextChunk { range, file_offset, is_private, split_rule });
         self.add_small_item(WalkItem::Chunk);
     }
 
@@ -119,7 +117,7 @@ impl BatchBuilder {
         BatchPosition {
             batch_number: self.batch.number,
             data_len: self.data_len,
-            chunk_count: self.batch.chunk_ranges.len(),
+            chunk_count: self.batch.chunks.len(),
             item_count: self.batch.items.len(),
             items_len: self.batch.items_bytes,
         }
@@ -129,8 +127,7 @@ impl BatchBuilder {
     pub fn discard_file(&mut self, file_start: BatchPosition, uncut_offset: usize) {
         if file_start.batch_number == self.batch.number {
             self.data_len = file_start.data_len;
-            self.batch.chunk_ranges.truncate(file_start.chunk_count);
-            self.batch.private_chunks.split_off(&file_start.chunk_count);
+            self.batch.chunks.truncate(file_start.chunk_count);
             self.batch.items.truncate(file_start.item_count);
             self.batch.items_bytes = file_start.items_len;
         } else {
@@ -173,8 +170,7 @@ fn empty_batch(number: u64) -> PlaintextBatch {
         number,
         is_last: false,
         data: PooledBuffer::default(),
-        chunk_ranges: Vec::new(),
-        private_chunks: BTreeSet::new(),
+        chunks: Vec::new(),
         items: Vec::new(),
         items_bytes: 0,
         problems: FileProblems::default(),

@@ -225,12 +225,11 @@ impl SourceScanner {
             return self.store_file(open_file, ChangeDuringRead::None);
         }
 
-        // This attempt has already loaded the file's chunks from the parent snapshots, so another needs none.
         if !open_file.is_reflink_copy
             && let Some(reflink_copy) = self.opener.open_reflink_copy(&open_file.path, &open_file.name, &self.stack)
         {
             open_file.discard_from(&mut self.batch);
-            return self.read_from_start(reflink_copy, PreviousChunks::default());
+            return self.read_from_start(reflink_copy, open_file.rewound_previous_chunks());
         }
         let has_grown = open_file.bytes_read == metadata_before.len
             && metadata_after.as_ref().is_some_and(|after| after.len > open_file.bytes_read);
@@ -239,7 +238,8 @@ impl SourceScanner {
         if open_file.retries_left > 0 && (is_short || has_grown) {
             open_file.discard_from(&mut self.batch);
             let retries_left = if is_short { open_file.retries_left - 1 } else { 0 };
-            return self.open_for_reading(open_file.path, open_file.name, PreviousChunks::default(), retries_left);
+            let previous_chunks = open_file.rewound_previous_chunks();
+            return self.open_for_reading(open_file.path, open_file.name, previous_chunks, retries_left);
         }
 
         if has_grown {
@@ -258,9 +258,8 @@ impl SourceScanner {
         {
             database.discard_from(&mut self.batch);
             let wants_copy = true;
-            // The first attempt has already loaded the file's chunks from the parent snapshots.
-            let no_chunks = PreviousChunks::default();
-            return self.open_database_for_reading(&database.path, &database.name, no_chunks, wants_copy);
+            let previous_chunks = database.rewound_previous_chunks();
+            return self.open_database_for_reading(&database.path, &database.name, previous_chunks, wants_copy);
         }
         self.sqlite().warn_of_excluded_journals(&database.path, &database.name);
         match consistency {
