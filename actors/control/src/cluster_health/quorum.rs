@@ -5,12 +5,8 @@ use std::collections::BTreeSet;
 use protocol::{record::Orchestrator, wire::NodeStatus};
 
 use super::{ClusterIssues, ClusterView, OrchestratorAnswers, consensus::is_lagging, partition};
+pub use crate::voting::quorum::quorum_size;
 use crate::{problem::cluster, voting::quorum::LeaderSupport};
-
-/// The number of orchestrators that form a quorum of `voters`.
-pub fn quorum_size(voters: usize) -> usize {
-    voters / 2 + 1
-}
 
 /// The number of orchestrators that a cluster of `voters` can lose and keep its quorum.
 pub fn tolerated_failures(voters: usize) -> usize {

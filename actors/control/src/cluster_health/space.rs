@@ -7,6 +7,8 @@ use protocol::{
     wire::{StorageHealth, StorageSpace, UsageSample},
 };
 
+pub use crate::problem::storages::forecast_phrase;
+
 /// Growth is averaged over whole weeks, because weekly prunes make the stored bytes rise and fall.
 const GROWTH_DAYS: usize = 28;
 /// A forecast needs the growth of this many days.
@@ -78,15 +80,6 @@ pub(super) fn shortage_severity(space: &StorageSpace, stored: u64) -> Option<Sev
 pub(super) fn ample_capacity(space: &StorageSpace, stored: u64) -> u64 {
     let growth = space.growth_per_day.unwrap_or(0).saturating_mul(LOW_DAYS);
     stored.saturating_add(growth).saturating_mul(2)
-}
-
-/// The forecast as a phrase, such as `full in about 41 days`.
-pub fn forecast_phrase(space: &StorageSpace) -> Option<String> {
-    Some(match space.days_left()? {
-        0 | 1 => "full in about a day".into(),
-        days @ 2..730 => format!("full in about {days} days"),
-        _ => "full in more than two years".into(),
-    })
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 //! Invariant: lateness depends only on the ledger and the policy. A client's report can add a health issue or a reason,
 //! but never remove one. A reported failure ends with the next snapshot that shows recovery.
 
-mod causes;
 mod checks;
 mod from_ledger;
 mod held;
@@ -15,7 +14,6 @@ mod reported;
 pub mod sighting;
 pub mod storage_access;
 mod summaries;
-pub mod table;
 mod terms;
 #[cfg(test)]
 mod tests;
@@ -38,12 +36,12 @@ use protocol::{
 
 use self::terms::JobHealthPolicy;
 pub use self::{
-    causes::describe_cause,
     held::can_restore_last_good,
     observed::{HealthObservations, StorageAvailability, is_storage_issue},
     summaries::{ClientSummaries, ClientTotals},
     terms::HealthPolicy,
 };
+pub use crate::problem::{causes::describe_cause, table};
 use crate::{
     Ledger, RecordSet,
     advice::client_word,

@@ -8,10 +8,9 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{ProblemText, machines::UPGRADE_ADVICE};
+use super::{ProblemText, causes::describe_cause, machines::UPGRADE_ADVICE};
 use crate::{
     advice::{Cure, sentences::with_details},
-    health::describe_cause,
     policy::JOBS_SINCE,
     units::duration_text,
 };

@@ -6,11 +6,10 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{ProblemText, backups::IdleReason};
+use super::{ProblemText, backups::IdleReason, causes::describe_cause};
 use crate::{
     advice::{Cure, free_space_advice},
     damage::Rescue,
-    health::describe_cause,
     quota::ExceededQuota,
     retention::KeepReason,
 };

@@ -5,16 +5,19 @@
 //! Invariant: at most one command stands before the fold.
 
 pub(crate) mod backups;
+pub(crate) mod causes;
 pub(crate) mod cluster;
 pub(crate) mod copies;
 pub(crate) mod limits;
 pub(crate) mod machines;
 pub(crate) mod storages;
+pub mod table;
 #[cfg(test)]
 mod tests;
 
 use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
+use self::table::new_issue;
 pub use self::{
     machines::locked_out,
     storages::{NamedLocation, renewal_fails},
@@ -22,7 +25,6 @@ pub use self::{
 use crate::{
     advice::sentences::{first_sentence, split_brief_error, split_details, with_details},
     damage::Rescue,
-    health::table::new_issue,
 };
 
 /// A problem as people read it. Each part has whole sentences, and all but the headline may be empty.

@@ -15,7 +15,6 @@ use crate::{
         Cure, check_storage_advice, free_space_advice,
         sentences::{OutageCause, classify_outage, with_details},
     },
-    cluster_health::space::forecast_phrase,
     damage::Rescue,
     quota::size_for_message,
 };
@@ -274,4 +273,13 @@ pub fn unsigned_copy_source(storage: &Storage) -> HealthIssue {
 /// `warning` names a storage or domain whose name is not unique, and says what follows from that.
 pub fn shared_name(warning: &str) -> HealthIssue {
     ProblemText::from_issue_text(warning, "").into_issue(IssueKind::Configuration)
+}
+
+/// The forecast as a phrase, such as `full in about 41 days`.
+pub fn forecast_phrase(space: &StorageSpace) -> Option<String> {
+    Some(match space.days_left()? {
+        0 | 1 => "full in about a day".into(),
+        days @ 2..730 => format!("full in about {days} days"),
+        _ => "full in more than two years".into(),
+    })
 }

@@ -5,7 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster_health::quorum::quorum_size;
+/// The number of orchestrators that form a quorum of `voters`.
+pub fn quorum_size(voters: usize) -> usize {
+    voters / 2 + 1
+}
 
 /// A leader, and the voters that have recently acknowledged it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
