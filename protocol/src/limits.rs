@@ -412,6 +412,8 @@ pub const DROP_AGE_SECS: u64 = 30 * 86_400;
 /// Time for which the record stays after the purge, in seconds: integrity checks judge a purge for as long as the
 /// storage keeps its data.
 pub const DROP_PURGED_SECS: u64 = 15 * 86_400;
+/// A loss is sudden if it happens within this many backups, because one may run in the middle of a deletion.
+pub const SUDDEN_BACKUPS: usize = 3;
 /// Bytes in the summary of a series: its remembered changes take at most 6 kB, and the rest suffices for 300 holds.
 pub const SUMMARY_BYTES_MAX: usize = 16 << 10;
 /// Steps that drop records and are proposed at once. The log applies them together, which bounds how long it is busy.

@@ -5,8 +5,6 @@
 
 use protocol::replicated::{Cause, Run};
 
-use crate::policy::FileErrors;
-
 /// The way in which a backup ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunOutcome {
@@ -57,16 +55,10 @@ pub fn is_mostly_unread(run: &Run, torn: u64) -> bool {
     run.files > 0 && run.problems.saturating_sub(torn) > run.files
 }
 
-impl FileErrors {
-    /// Whether so many unreadable or torn files fail a backup by policy.
-    pub fn fails_run(self, problems: u64) -> bool {
-        self == Self::Fail && problems > 0
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::policy::FileErrors;
 
     #[test]
     fn only_a_run_with_files_and_without_a_failure_protects() {

@@ -16,7 +16,7 @@ use protocol::{
 };
 
 use crate::{
-    Ledger,
+    ledger::{Ledger, copy_damage},
     snapshots::{MarkedSnapshot, RewrittenSnapshot, SnapshotsToRelist},
 };
 
@@ -44,10 +44,7 @@ pub struct CopyContents {
 impl CopyContents {
     /// The holdings of a copy in this state.
     pub fn of(state: &LocationState) -> Self {
-        // Below cluster version 10, a round only counts the damage.
-        let has_unlisted_snapshots = state.round.is_some_and(|round| round.damaged > 0);
-        let damage = state.damage().unwrap_or(CopyDamage { has_unlisted_snapshots, ..CopyDamage::default() });
-        Self { round_began: state.round.map(|round| round.began), damage }
+        Self { round_began: state.round.map(|round| round.began), damage: copy_damage(state) }
     }
 
     /// The holdings of a copy after a round that began at this time, and that has left this damage.

@@ -14,6 +14,7 @@ mod holdings;
 mod holdings_tests;
 mod listing;
 mod old_commits;
+pub mod refill;
 pub mod returned;
 mod schedule;
 #[cfg(test)]
@@ -93,8 +94,7 @@ pub fn is_late(copy: &LocationStatus, now: UnixMillis) -> bool {
 
 /// The repairs in a location, if the last one is recent enough to be reported.
 pub fn recent_repairs(location: &LocationStatus, now: UnixMillis) -> Option<CopyRepairs> {
-    let repairs =
-        location.state.repairs.filter(|repairs| !crate::damage::refill::predates_refill(&location.settings, repairs));
+    let repairs = location.state.repairs.filter(|repairs| !refill::predates_refill(&location.settings, repairs));
     repairs.filter(|repairs| now < repairs.at.plus_secs(limits::REPAIRS_RECENT_SECS))
 }
 

@@ -80,10 +80,16 @@ pub use self::{
         state::{BatchPhase, DomainPruneState, PruneBatch, WithdrawnPacks},
     },
     rebuild::backup,
-    snapshots::{lease::OpenLease, protection::RestorableSummary, replacements::HistoryEntry},
+    snapshots::{
+        lease::OpenLease,
+        marked::{MarkedSnapshot, is_expired, is_judged},
+        protection::RestorableSummary,
+        replacements::HistoryEntry,
+    },
     stamp::ClientStamp,
     storage::locations::PruneGeneration,
 };
+pub(crate) use self::{prune::floor::purged_memory_secs, storage::locations::copy_damage};
 
 /// The state that results from applying the committed log.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,6 +10,7 @@ mod exclusions;
 mod fields;
 mod history;
 mod jobs;
+pub(crate) mod keep_rules;
 pub mod lost;
 pub mod preview;
 mod resolved;

@@ -81,6 +81,11 @@ pub enum FileErrors {
 }
 
 impl FileErrors {
+    /// Whether so many unreadable or torn files fail a backup by policy.
+    pub fn fails_run(self, problems: u64) -> bool {
+        self == Self::Fail && problems > 0
+    }
+
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         match text {
             "ignore" => Ok(Self::Ignore),

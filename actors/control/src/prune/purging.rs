@@ -18,8 +18,7 @@ use protocol::{
 
 use crate::{
     Ledger, RecordSet,
-    copies::{CopyContents, Restorability},
-    damage::refill::refill_began,
+    copies::{CopyContents, Restorability, refill::refill_began},
     snapshots::fallback_originals,
 };
 

@@ -30,10 +30,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::{
-    network::addresses,
-    records::reconcile::{Hashed, MerkleTrie},
-};
+use crate::records::reconcile::{Hashed, MerkleTrie};
 
 /// The result of inserting a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -296,13 +293,6 @@ impl RecordSet {
     /// The record of the newest keyset.
     pub fn keyset_record(&self) -> Option<&Record> {
         self.admitted.get(&(Subject::Keyset, self.root)).map(Arc::as_ref)
-    }
-
-    /// The orchestrators of the newest keyset, with their announced addresses added.
-    pub fn roster(&self) -> Vec<Orchestrator> {
-        let roster = self.keyset().map(|(_, keyset)| keyset.orchestrators.as_slice()).unwrap_or_default();
-        let reached = |node: &Orchestrator| addresses::of(node, self.address(&node.id()));
-        roster.iter().map(|node| Orchestrator { address: reached(node), ..node.clone() }).collect()
     }
 
     /// The addresses that an orchestrator has announced.

@@ -27,7 +27,7 @@ use super::{
     exclusions,
     loss_periods::sign_of_attack,
     measured::{MeasuredSeries, MeasuredSnapshot, with_expected_sizes},
-    thresholds::{SUDDEN_BACKUPS, has_halved, is_about_as_large},
+    thresholds::{has_halved, is_about_as_large},
 };
 use crate::{Ledger, RecordSet};
 
@@ -74,7 +74,7 @@ pub(super) fn snapshot_carrying_hold(series: &[MeasuredSnapshot<'_>], held: u64)
 /// Finds the snapshot with which a series has halved soon after the one at `index`. The result is an offset from
 /// `index + 1`, or `None` if the series has not shrunk suddenly.
 pub(super) fn cause_of_shrinking(series: &[MeasuredSnapshot<'_>], index: usize) -> Option<usize> {
-    let soon_after = with_expected_sizes(series, index).take(SUDDEN_BACKUPS);
+    let soon_after = with_expected_sizes(series, index).take(limits::SUDDEN_BACKUPS);
     let mut comparable = soon_after.take_while(|(later, _)| !later.adopts_new_defaults);
     comparable.position(|(later, expected)| has_halved(expected, later.extent.size))
 }

@@ -11,8 +11,8 @@ use protocol::{
     system::System,
 };
 
-use super::{HOLDS_FIELD, KeepRules, wants_holds};
-use crate::policy::{self, JobKey, PolicyLayers, Values};
+use super::{HOLDS_FIELD, KeepRules};
+use crate::policy::{self, JobKey, PolicyLayers, Values, keep_rules::wants_holds};
 
 /// The rules of all jobs of one machine.
 #[derive(Debug, Clone)]

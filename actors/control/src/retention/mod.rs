@@ -27,7 +27,6 @@ mod tracker;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use probe::Limit;
 use protocol::{
     failure::Failure,
     ids::{ClientId, LeaseId, SnapshotId},
@@ -37,59 +36,37 @@ use protocol::{
     time::UnixMillis,
 };
 
+pub(crate) use self::evidence::{UnneededRecords, unneeded_records};
 pub use self::{
     changes::{MeasuredBackup, SeriesChanges},
     exclusions::confirm_exclusion,
     holds::{ClientHolds, HoldReleases},
     jobs::RetentionByJob,
     partial::PartialChange,
-    rules::{DatedSnapshot, KeepReason, KeepRules},
-};
-pub(crate) use self::{
-    evidence::{UnneededRecords, unneeded_records},
-    thresholds::SUDDEN_BACKUPS,
+    rules::{DatedSnapshot, KeepReason},
 };
 use crate::{
     Ledger, RecordSet,
     advice::Cure,
-    policy::{JobKey, PolicyLayers, SelectedPolicies, Values},
+    ledger::purged_memory_secs,
+    policy::{PolicyLayers, SelectedPolicies},
+};
+pub use crate::{
+    ledger::{is_expired, is_judged},
+    policy::keep_rules::{HOLDS_FIELD, KeepRules, depends_on, is_keep_field},
 };
 
-/// The prefix of the policy fields for retention.
-const FIELD_PREFIX: &str = "keep_";
-/// The policy field that turns holds off.
-pub const HOLDS_FIELD: &str = "retention_holds";
 /// The override by which a preview treats all imports as accepted. It is not a policy field.
 pub const ACCEPT_IMPORTS: &str = "accept_imports";
 
 /// The dates in commit objects whose signatures were verified. A commit that is lost or damaged has none.
 pub type SignedDates = BTreeMap<SnapshotId, UnixMillis>;
 
-/// The time after a purge for which integrity checks judge it, and for which its record therefore stays.
-pub(crate) fn purged_memory_secs() -> u64 {
-    probe::limit(Limit::DropPurgedSecs, limits::DROP_PURGED_SECS as usize) as u64
-}
-
 /// Whether any policy sets a field that `is_wanted` names.
 pub fn any_policy_sets(records: &RecordSet, is_wanted: impl Fn(&str) -> bool) -> bool {
     let Ok(Some(index)) = records.policy_index() else { return false };
     let mut layers = index.policies.values().filter_map(|hash| records.policy(hash).ok());
     layers.any(|(_, layer)| layer.settings.keys().any(|name| is_wanted(name)))
-}
-
-/// Whether a field is one of retention.
-pub fn is_keep_field(name: &str) -> bool {
-    name.starts_with(FIELD_PREFIX)
-}
-
-/// Whether a field, which may be that of a job, has an effect on which snapshots expire.
-pub fn depends_on(name: &str) -> bool {
-    is_keep_field(name) || name == "time_zone" || JobKey::field_of(name) == HOLDS_FIELD
-}
-
-/// Whether a policy asks for holds. Without rules nothing expires, so nothing needs one.
-pub(crate) fn wants_holds(values: &Values) -> bool {
-    values.retention_holds && !KeepRules::of(values).is_off()
 }
 
 impl RecordSet {
@@ -420,16 +397,6 @@ impl RetentionHistory {
         }
         judged
     }
-}
-
-/// Whether retention judges a snapshot with this mark: no person has forgotten it, and it is not purged.
-pub fn is_judged(disposition: Option<Disposition>) -> bool {
-    disposition.as_ref().and_then(Disposition::forgotten).is_none_or(is_expired)
-}
-
-/// Whether the policy forgot a snapshot, and can still bring it back.
-pub fn is_expired(forgotten: &Forgotten) -> bool {
-    matches!(forgotten.by, ForgottenBy::Policy(_)) && forgotten.purged.is_none()
 }
 
 /// Fails if a policy has a retention setting that this program does not understand.

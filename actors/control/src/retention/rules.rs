@@ -1,24 +1,11 @@
 //! The `keep_*` rules, applied to the snapshots of one series. They keep everything that restic's rules keep.
 
-use std::{collections::BTreeSet, fmt, time::Duration};
+use std::{collections::BTreeSet, fmt};
 
-use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use jiff::{Timestamp, civil::DateTime};
 use protocol::{time::UnixMillis, wire::ReviewedSnapshot};
 
-use crate::{policy::Values, units::duration_text};
-
-/// A client's retention rules. A count of 0 keeps nothing by that rule, and `u32::MAX` has no limit.
-#[derive(Debug, Clone)]
-pub struct KeepRules {
-    /// The number of newest snapshots.
-    pub last: u32,
-    /// The number of hours, days, weeks, months and years whose newest snapshot is kept.
-    pub periods: [u32; 5],
-    /// The span before the newest snapshot in which all are kept.
-    pub within: Option<Duration>,
-    /// The time zone of the periods.
-    pub zone: TimeZone,
-}
+use crate::policy::keep_rules::KeepRules;
 
 /// A snapshot, as the rules see it.
 #[derive(Debug, Clone, Copy)]
@@ -159,61 +146,21 @@ impl fmt::Display for KeepReason {
     }
 }
 
-/// A calendar period: the field that counts it, the reason that it gives, and a key that is equal within one period.
-type CalendarPeriod = (&'static str, KeepReason, fn(DateTime) -> (i16, i16, i8));
+/// A calendar period: the reason that it gives, and a key that is equal within one period.
+type CalendarPeriod = (KeepReason, fn(DateTime) -> (i16, i16, i8));
 
 const DAY_KEY: fn(DateTime) -> (i16, i16, i8) = |at| (at.year(), at.day_of_year(), 0);
 const PERIODS: [CalendarPeriod; 5] = [
-    ("keep_hourly", KeepReason::Hourly, |at| (at.year(), at.day_of_year(), at.hour())),
-    ("keep_daily", KeepReason::Daily, DAY_KEY),
-    ("keep_weekly", KeepReason::Weekly, |at| (at.iso_week_date().year(), 0, at.iso_week_date().week())),
-    ("keep_monthly", KeepReason::Monthly, |at| (at.year(), 0, at.month())),
-    ("keep_yearly", KeepReason::Yearly, |at| (at.year(), 0, 0)),
+    (KeepReason::Hourly, |at| (at.year(), at.day_of_year(), at.hour())),
+    (KeepReason::Daily, DAY_KEY),
+    (KeepReason::Weekly, |at| (at.iso_week_date().year(), 0, at.iso_week_date().week())),
+    (KeepReason::Monthly, |at| (at.year(), 0, at.month())),
+    (KeepReason::Yearly, |at| (at.year(), 0, 0)),
 ];
 /// The greatest length of each of `PERIODS`, in hours.
 const PERIOD_HOURS: [u64; 5] = [1, 24, 7 * 24, 31 * 24, 366 * 24];
 
 impl KeepRules {
-    /// The rules of a resolved policy. Orchestrators do not know a machine's local time zone, so that means UTC.
-    pub fn of(values: &Values) -> Self {
-        Self {
-            last: values.keep_last,
-            periods: [
-                values.keep_hourly,
-                values.keep_daily,
-                values.keep_weekly,
-                values.keep_monthly,
-                values.keep_yearly,
-            ],
-            within: values.keep_within,
-            zone: values.time_zone.clone().unwrap_or(TimeZone::UTC),
-        }
-    }
-
-    /// Whether no rule is set. Then nothing expires.
-    pub fn is_off(&self) -> bool {
-        self.last == 0 && self.periods == [0; 5] && self.within.is_none()
-    }
-
-    /// The rules that are set, as `field=value`.
-    pub fn texts(&self) -> Vec<String> {
-        let mut counts = vec![("keep_last", self.last)];
-        counts.extend(PERIODS.map(|(field, ..)| field).into_iter().zip(self.periods));
-
-        let mut texts = Vec::new();
-        for (field, count) in counts {
-            match count {
-                0 => {}
-                u32::MAX => texts.push(format!("{field}=unlimited")),
-                _ => texts.push(format!("{field}={count}")),
-            }
-        }
-        if let Some(within) = self.within {
-            texts.push(format!("keep_within={}", duration_text(within)));
-        }
-        texts
-    }
-
     /// The reasons for keeping each of these snapshots of one series, in their order.
     pub fn reasons(&self, snapshots: &[DatedSnapshot]) -> Vec<BTreeSet<KeepReason>> {
         if self.is_off() {
@@ -246,7 +193,7 @@ impl KeepRules {
             }
         }
         // Malware can make any number of snapshots in a day, but it cannot make days.
-        for (index, reason) in self.newest_of_periods(&good, ("keep_last", KeepReason::LastDay, DAY_KEY), self.last) {
+        for (index, reason) in self.newest_of_periods(&good, (KeepReason::LastDay, DAY_KEY), self.last) {
             keep(index, reason);
         }
         for index in self.firsts_of_periods(&good) {
@@ -263,7 +210,7 @@ impl KeepRules {
     fn newest_of_periods(
         &self,
         good: &[(usize, &DatedSnapshot)],
-        (_, reason, period_of): CalendarPeriod,
+        (reason, period_of): CalendarPeriod,
         count: u32,
     ) -> Vec<(usize, KeepReason)> {
         let mut kept = Vec::new();
@@ -336,7 +283,7 @@ impl KeepRules {
     /// one that ends before. `good` has the newest snapshot first, each with the index that is returned.
     fn firsts_of_periods(&self, good: &[(usize, &DatedSnapshot)]) -> Vec<usize> {
         let mut firsts = Vec::new();
-        for (((_, _, period), hours), count) in PERIODS.into_iter().zip(PERIOD_HOURS).zip(self.periods) {
+        for (((_, period), hours), count) in PERIODS.into_iter().zip(PERIOD_HOURS).zip(self.periods) {
             let is_far = |earlier: &DatedSnapshot, later: &DatedSnapshot| {
                 later.at.millis_since(earlier.at) > hours * 3_600_000 / 2
             };

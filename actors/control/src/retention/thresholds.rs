@@ -6,8 +6,6 @@ use protocol::replicated::TreeSize;
 
 /// A series that was smaller than this by one measure loses nothing notable by that measure.
 pub const TINY_SIZE: TreeSize = TreeSize { chunks: 20, bytes: 100_000 };
-/// A loss is sudden if it happens within this many backups, because one may run in the middle of a deletion.
-pub const SUDDEN_BACKUPS: usize = 3;
 /// A change of less than one part in this many is ignored.
 pub(super) const NOTABLE_DIVISOR: u64 = 20;
 

@@ -31,7 +31,7 @@ pub use self::{
     hold_flags::HoldFlags,
     jobs::{JobNames, has_named_job, is_of_job, is_same_job, newest_of_each_job},
     moment::{Moment, has_earlier_good_state},
-    relisting::{MarkedSnapshot, RewrittenSnapshot, SnapshotsToRelist, listed_originals, rewritten_snapshots},
+    relisting::{RewrittenSnapshot, SnapshotsToRelist, listed_originals, rewritten_snapshots},
     replacement::{CommitTotals, last_before_replacement, rewrites_to_compare, series_up_to},
     select::{
         NoMatch, STRICT_PREFIX_DIGITS_MIN, find_by_prefix, find_forgotten, find_reviewed, latest_candidates,
@@ -41,3 +41,4 @@ pub use self::{
     state::{DataState, RetentionState},
     unlisted::{UnlistedSnapshot, UnreadableReason},
 };
+pub use crate::ledger::MarkedSnapshot;

@@ -13,39 +13,7 @@ use protocol::{
     wire::ReviewedSnapshot,
 };
 
-use super::{FallbackOriginal, fallback_originals, originals_of_rewrites};
-
-/// A snapshot with its disposition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MarkedSnapshot<'a> {
-    /// The snapshot.
-    pub record: &'a SnapshotRecord,
-    /// Its pin, or the reason why it is forgotten.
-    pub disposition: Option<Disposition>,
-}
-
-impl<'a> From<&'a ReviewedSnapshot> for MarkedSnapshot<'a> {
-    fn from(reviewed: &'a ReviewedSnapshot) -> Self {
-        Self { record: &reviewed.record, disposition: reviewed.disposition }
-    }
-}
-
-impl MarkedSnapshot<'_> {
-    /// When and by whom it was forgotten. None if it is listed.
-    pub fn forgotten(&self) -> Option<Forgotten> {
-        self.disposition?.forgotten().copied()
-    }
-
-    /// Whether it is not forgotten.
-    pub fn is_listed(&self) -> bool {
-        self.forgotten().is_none()
-    }
-
-    /// The time of its purge, if it is purged.
-    pub fn purged_at(&self) -> Option<UnixMillis> {
-        self.forgotten().filter(|forgotten| forgotten.purged.is_some()).map(|forgotten| forgotten.at)
-    }
-}
+use super::{FallbackOriginal, MarkedSnapshot, fallback_originals, originals_of_rewrites};
 
 /// The original of a rewrite, and its replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

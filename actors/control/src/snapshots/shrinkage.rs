@@ -15,10 +15,7 @@ use protocol::{
 };
 
 use super::{in_time_order, is_same_job};
-use crate::{
-    retention::thresholds::{SUDDEN_BACKUPS, has_halved},
-    series::SeriesNote,
-};
+use crate::{retention::thresholds::has_halved, series::SeriesNote};
 
 /// The most other series that are compared, newest first. Each costs a request.
 const OTHER_SERIES_MAX: usize = 16;
@@ -122,7 +119,7 @@ impl<'a> ShrinkageSearch<'a> {
         for age in self.much_larger_ages() {
             let newer = (0..age).rfind(|newer| self.contents_by_id.contains_key(&self.series[*newer].id)).unwrap_or(0);
             ages.insert(newer.midpoint(age));
-            ages.extend(age.saturating_sub(SUDDEN_BACKUPS)..age);
+            ages.extend(age.saturating_sub(limits::SUDDEN_BACKUPS)..age);
         }
         let wanted = ages.into_iter().map(|age| self.series[age]).chain(self.last_of_other_series.iter().copied());
         wanted.filter(|snapshot| !self.contents_by_id.contains_key(&snapshot.id)).collect()
@@ -203,7 +200,7 @@ impl<'a> ShrinkageSearch<'a> {
     /// confirmed that loss.
     fn has_unconfirmed_loss_after(&self, age: usize) -> bool {
         let readable = (0..age).rev().filter(|newer| self.contents(self.series[*newer]).is_some());
-        let cause = readable.take(SUDDEN_BACKUPS).find(|newer| self.has_shrunk(age, *newer));
+        let cause = readable.take(limits::SUDDEN_BACKUPS).find(|newer| self.has_shrunk(age, *newer));
         cause.is_some_and(|cause| !self.series[cause].is_loss_confirmed())
     }
 }

@@ -9,4 +9,5 @@ mod backlog;
 pub(super) mod known_damage;
 pub(super) mod pack_sources;
 pub(super) mod publish;
+pub(super) mod suspect_set;
 mod suspects;

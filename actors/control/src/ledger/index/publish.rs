@@ -18,11 +18,9 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    damage::{SuspectEntry, SuspectSet},
-    ledger::{
-        Ledger, LogPosition, prune::state::DomainPruneState, snapshots::lease::keep_newest, storage::usage::UsageState,
-    },
+use super::suspect_set::{SuspectEntry, SuspectSet};
+use crate::ledger::{
+    Ledger, LogPosition, prune::state::DomainPruneState, snapshots::lease::keep_newest, storage::usage::UsageState,
 };
 
 /// The data that the members of a domain may deduplicate against in one repository.

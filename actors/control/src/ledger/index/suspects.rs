@@ -13,10 +13,8 @@ use protocol::{
     replicated::Suspect,
 };
 
-use crate::{
-    damage::SuspectEntry,
-    ledger::{DedupState, Ledger},
-};
+use super::suspect_set::SuspectEntry;
+use crate::ledger::{DedupState, Ledger};
 
 impl DedupState {
     /// Whether a report about this object adds a suspect. It does not if a prune may have deleted the object.

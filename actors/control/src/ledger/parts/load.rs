@@ -11,15 +11,15 @@ use protocol::{
 use serde::de::DeserializeOwned;
 
 use super::{ClientPart, DedupPart, PartKey};
-use crate::{
-    damage::SuspectEntry,
-    ledger::{
-        ClientState, Ledger,
-        access::keysets::ActiveKeyset,
-        index::publish::{DedupState, PublishedSegment, PublisherClaim},
-        rebuild::RebuildProgress,
-        snapshots::lease::SnapshotChain,
+use crate::ledger::{
+    ClientState, Ledger,
+    access::keysets::ActiveKeyset,
+    index::{
+        publish::{DedupState, PublishedSegment, PublisherClaim},
+        suspect_set::SuspectEntry,
     },
+    rebuild::RebuildProgress,
+    snapshots::lease::SnapshotChain,
 };
 
 const WHAT: &str = "part of the ledger";

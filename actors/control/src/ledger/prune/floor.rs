@@ -16,10 +16,12 @@ use protocol::{
     wire::RecordCounts,
 };
 
-use crate::{
-    ledger::{Ledger, index::publish::DedupState, is_complete_backup, snapshots::lease::SnapshotChain},
-    retention::{SUDDEN_BACKUPS, purged_memory_secs},
-};
+use crate::ledger::{Ledger, index::publish::DedupState, is_complete_backup, snapshots::lease::SnapshotChain};
+
+/// The time after a purge for which integrity checks judge it, and for which its record therefore stays.
+pub(crate) fn purged_memory_secs() -> u64 {
+    probe::limit(Limit::DropPurgedSecs, limits::DROP_PURGED_SECS as usize) as u64
+}
 
 /// The times up to which a snapshot must have been committed and purged for its record to be dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +87,7 @@ impl SnapshotChain {
                 owed.needs_complete = false;
             }
             if !due.contains(sequence) {
-                *owed = NeededSuccessors { needs_complete: true, measured_count: SUDDEN_BACKUPS };
+                *owed = NeededSuccessors { needs_complete: true, measured_count: limits::SUDDEN_BACKUPS };
             }
         }
         needed

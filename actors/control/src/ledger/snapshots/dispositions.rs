@@ -21,11 +21,8 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::lease::SnapshotChain;
-use crate::{
-    ledger::{ClientState, Ledger, decode_failure, time::ClusterClock},
-    snapshots::MarkedSnapshot,
-};
+use super::{lease::SnapshotChain, marked::MarkedSnapshot};
+use crate::ledger::{ClientState, Ledger, decode_failure, time::ClusterClock};
 
 /// A statement that was applied, with the record that gave its author the owner role.
 pub(in crate::ledger) type AppliedStatement = (Signed, Option<SignedRecord>);

@@ -8,5 +8,6 @@ mod commit;
 pub(super) mod dispositions;
 mod extents;
 pub(super) mod lease;
+pub(super) mod marked;
 pub(super) mod protection;
 pub(super) mod replacements;

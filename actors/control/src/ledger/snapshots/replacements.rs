@@ -14,11 +14,8 @@ use protocol::{
     replicated::{Disposition, SnapshotRecord},
 };
 
-use super::lease::SnapshotChain;
-use crate::{
-    ledger::{ClientState, Ledger},
-    retention::is_judged,
-};
+use super::{lease::SnapshotChain, marked::is_judged};
+use crate::ledger::{ClientState, Ledger};
 
 /// A snapshot as it was first committed, and the one that stands for it today.
 #[derive(Debug, Clone, Copy)]

@@ -21,12 +21,9 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::{
-    copies::CopyContents,
-    ledger::{
-        Ledger, LogPosition,
-        prune::state::{BatchPhase, truncated_text},
-    },
+use crate::ledger::{
+    Ledger, LogPosition,
+    prune::state::{BatchPhase, truncated_text},
 };
 
 /// A value that changes whenever a prune in a repository purges snapshots or condemns a batch.
@@ -71,8 +68,15 @@ fn add_unchecked(damage: &mut CopyDamage, objects: &[ObjectKey]) {
     }
 }
 
+/// The objects and snapshots that are known to be missing or corrupt in a copy.
+pub(crate) fn copy_damage(state: &LocationState) -> CopyDamage {
+    // Below cluster version 10, a round only counts the damage.
+    let has_unlisted_snapshots = state.round.is_some_and(|round| round.damaged > 0);
+    state.damage().unwrap_or(CopyDamage { has_unlisted_snapshots, ..CopyDamage::default() })
+}
+
 fn record_corrupt(state: &mut LocationState, objects: &[ObjectKey]) {
-    let mut damage = CopyContents::of(state).damage().clone();
+    let mut damage = copy_damage(state);
     add_unchecked(&mut damage, objects);
     state.set_damage(&damage);
 }

@@ -18,6 +18,17 @@ use protocol::{
     record::{NodeAddress, Orchestrator, is_address},
 };
 
+use crate::RecordSet;
+
+impl RecordSet {
+    /// The orchestrators of the newest keyset, with their announced addresses added.
+    pub fn roster(&self) -> Vec<Orchestrator> {
+        let roster = self.keyset().map(|(_, keyset)| keyset.orchestrators.as_slice()).unwrap_or_default();
+        let reached = |node: &Orchestrator| of(node, self.address(&node.id()));
+        roster.iter().map(|node| Orchestrator { address: reached(node), ..node.clone() }).collect()
+    }
+}
+
 /// Splits an address list.
 pub fn split_list(address: &str) -> impl Iterator<Item = &str> {
     address.split(',')

@@ -29,7 +29,7 @@ pub(super) use self::{
     main_only::{MAIN_ONLY, update_main_only},
     refusals::{changed_jobs, check_job_count},
 };
-use super::{PolicyLayers, Values};
+use super::{PolicyLayers, Values, keep_rules::is_keep_field};
 
 const SEPARATOR: char = '@';
 /// The fields that describe the machine's own sources. A job never inherits them.
@@ -168,10 +168,6 @@ impl PolicyLayers {
     fn keys(&self) -> impl Iterator<Item = &String> {
         self.layers.iter().flat_map(|(_, layer)| layer.settings.keys())
     }
-}
-
-fn is_keep_field(name: &str) -> bool {
-    name.starts_with("keep_")
 }
 
 /// A layer's settings of one job, under the names of their fields. Fields of the whole machine are left out.

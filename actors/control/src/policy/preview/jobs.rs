@@ -11,12 +11,11 @@ use super::{
     reported_agent,
     warnings::{main_only_arguments, set_command},
 };
-use crate::{
-    policy::{
-        FIELDS, JOBS_SINCE, JobKey, MAIN_ONLY_SINCE, ResolvedItem, SettingOrigin, is_older, shown_value,
-        values::has_wildcard,
-    },
-    retention::{self, KeepRules},
+use crate::policy::{
+    FIELDS, JOBS_SINCE, JobKey, MAIN_ONLY_SINCE, ResolvedItem, SettingOrigin, is_older,
+    keep_rules::{self, KeepRules},
+    shown_value,
+    values::has_wildcard,
 };
 
 /// Sources of one job that another job backs up too.
@@ -231,6 +230,6 @@ pub(super) fn changed_retention(old: &EffectivePolicy<'_>, new: &EffectivePolicy
 }
 
 fn rules_of(job: &EffectiveJob) -> Vec<(String, String)> {
-    let fields = FIELDS.iter().filter(|field| field.scope.allows_jobs() && retention::depends_on(field.name));
+    let fields = FIELDS.iter().filter(|field| field.scope.allows_jobs() && keep_rules::depends_on(field.name));
     fields.map(|field| (JobKey::of(field.name, &job.name), job.resolved.texts(field.name).concat())).collect()
 }

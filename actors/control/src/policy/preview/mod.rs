@@ -30,8 +30,10 @@ pub use self::{
     obstacles::BackupObstacle,
     reach::OverriddenEdits,
 };
-use super::{FIELDS, Policies, PolicyJob, PolicyLayers, ResolvedItem, ResolvedSettings, Values, shown_value};
-use crate::{RecordSet, retention};
+use super::{
+    FIELDS, Policies, PolicyJob, PolicyLayers, ResolvedItem, ResolvedSettings, Values, keep_rules, shown_value,
+};
+use crate::RecordSet;
 
 /// The facts about a cluster on which the effects of a change depend.
 #[derive(Debug)]
@@ -292,7 +294,7 @@ fn copy_names(storage: &Storage) -> Vec<String> {
 }
 
 fn changed_retention(old: &ResolvedSettings, new: &ResolvedSettings) -> Vec<(String, String)> {
-    let names = FIELDS.iter().map(|field| field.name).filter(|name| retention::depends_on(name));
+    let names = FIELDS.iter().map(|field| field.name).filter(|name| keep_rules::depends_on(name));
     let changed = names.filter(|name| old.texts(name) != new.texts(name));
     changed.map(|name| (name.into(), new.texts(name).concat())).collect()
 }

@@ -10,9 +10,10 @@ use crate::{
     policy::{
         self, OverdueRule, Policies, PolicyJob, PolicyLayers, SettingOrigin,
         jobs::changed_jobs,
+        keep_rules,
         review::{self, VersionRequirement},
     },
-    retention, text,
+    text,
 };
 
 /// Client names in one warning, and warnings of one kind about one policy. The rest is counted.
@@ -65,7 +66,7 @@ fn exclusion_hold_warning(before: &Policies, after: &Policies, clients: &[Client
             continue;
         }
         let [old, new] = [before, after].map(|policies| PolicyLayers::as_read_by(policies, client));
-        if old != new && retention::wants_holds(&new.resolve().values()) && new.may_exclude_more_than(&old) {
+        if old != new && keep_rules::wants_holds(&new.resolve().values()) && new.may_exclude_more_than(&old) {
             names.push(text::escape_controls(&client.enrollment.name).into_owned());
         }
     }

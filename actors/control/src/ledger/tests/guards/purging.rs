@@ -223,7 +223,7 @@ fn guard_of_a_job_ends_only_when_that_job_backs_up_or_is_given_up() {
 fn refill_guards_as_a_promotion_does() {
     let mut site = Site::with_states("X-");
     let mut storage = storage_with_copies(&["usb"]);
-    crate::damage::refill::begin(&mut storage, UnixMillis(site.now().0 + 1)).unwrap();
+    crate::copies::refill::begin(&mut storage, UnixMillis(site.now().0 + 1)).unwrap();
     site.set_storage(1, storage);
     assert_eq!(site.inherited_in_days(0), Some((vec![2], vec![1])));
 }

@@ -3,9 +3,6 @@
 //! Invariant: a suspect is identified by its prefix as well as its name. Clients choose object names, so a report about
 //! one object must not affect another of the same name.
 
-pub mod refill;
-mod rescue;
-
 use std::collections::BTreeMap;
 
 use protocol::{
@@ -15,8 +12,6 @@ use protocol::{
     replicated::{Suspect, SuspectObject},
 };
 use serde::{Deserialize, Serialize};
-
-pub use self::rescue::Rescue;
 
 /// The state of one suspect object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ use protocol::{
     wire::{StorageCopies, StorageHealth},
 };
 
+pub use crate::copies::refill;
 use crate::{Ledger, RecordSet, advice::Cure, copies::CopyContents};
 
 const DELETED_OBJECTS_ADVICE: &str = "Deleted objects may still be in the built-in storage's trash (`nuthatch node restore-trash \
