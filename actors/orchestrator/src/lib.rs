@@ -8,8 +8,7 @@
 //!
 //! # Modules
 //!
-//! Dependencies run one way. Each module imports only modules that come before it, except that `health` asks
-//! `rollback` for its health issue.
+//! Dependencies run one way. No module imports one on a later floor.
 //!
 //! ```text
 //! mark, scrubber, state, records, secrets, gossip, consensus ◀── context ◀── reads, health ◀── index ◀── damage
@@ -37,7 +36,7 @@
 //!   records of old purged snapshots, which leave only a floor in `control::ledger`.
 //! - `scrubber` reads an object that was reported as damaged.
 //! - In `damage`, `inventory` finds missing objects, `recheck` clears those that are back, `rescue` copies the intact
-//!   chunks out of damaged packs, and `missing_chunks` finds the snapshots that need lost chunks. `control::damage`
+//!   chunks out of damaged packs, and `missing_chunks` finds the snapshots that need lost chunks. The ledger
 //!   holds the resulting suspect set.
 
 mod actor;

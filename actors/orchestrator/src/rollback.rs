@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use actors_net::small_file;
-use control::{advice::Cure, health::issues};
+use control::advice::Cure;
 use env::{Env, ObjectStore, store::StoreError};
 use futures_util::future::{BoxFuture, join_all};
 use protocol::{
@@ -17,7 +17,6 @@ use protocol::{
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
     record::{Record, Subject},
-    replicated::HealthIssue,
 };
 
 use crate::{context::Context, damage::inventory, index::store::retryable_failure};
@@ -38,11 +37,6 @@ const HEADS_READ_MAX: usize = 8;
 /// The evidence that an earlier run has found.
 pub fn load_evidence(env: &Env) -> Result<Option<String>, Failure> {
     small_file::read(&*env.disk, EVIDENCE_FILE)
-}
-
-/// The health issue, if a rollback was found.
-pub fn issue(context: &Context) -> Option<HealthIssue> {
-    context.rollback.evidence.borrow().as_deref().map(issues::rolled_back)
 }
 
 /// Fails if a rollback was found.

@@ -174,7 +174,7 @@ fn unconfirmed_disk_issue(context: &Context) -> Option<HealthIssue> {
 fn own_issues(context: &Context, storages: &[wire::StorageHealth], has_cluster_time: bool) -> Vec<HealthIssue> {
     let mut all_issues = Vec::new();
     all_issues.extend(context.forgery_issue());
-    all_issues.extend(crate::rollback::issue(context));
+    all_issues.extend(context.rollback.evidence.borrow().as_deref().map(issues::rolled_back));
     for (node, address) in context.peers.duplicate_processes().iter() {
         all_issues.push(issues::cloned_orchestrator(&node.name, address));
     }
