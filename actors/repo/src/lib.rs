@@ -7,18 +7,17 @@
 //! # Modules
 //!
 //! `backup`, `restore`, `verify`, `rewrite`, `ls`, `find` and `diff` are *operations*, and one execution is a *run*.
-//! Dependencies run one way, except that `objects/uplink` imports `context`.
+//! Dependencies run one way. No module imports one on a later floor.
 //!
 //! ```text
-//! keys, objects, relay ◀── context ◀── index ◀── view ◀── diff, find, last_state ◀── backup ◀── restore, rewrite,
-//!                                                  ▲                                            contains
-//!                                                  └── ls, verify, excerpt ◀── own_files
+//! keys, objects, relay ◀── context ◀── index, upload_slots ◀── view ◀── diff, find, last_state, ls, verify, excerpt
+//! ◀── backup, own_files ◀── restore, rewrite, contains
 //! ```
 //!
 //! - `encrypt` and `decrypt` process chunks, `packs` reads the tables of packs, and `index` maps chunk ids to packs.
 //! - `damaged_objects` collects the objects that a run found missing or corrupt.
 //! - `spool` keeps what a run has downloaded, `window` chooses the number of transfers in both directions, and
-//!   `objects/uplink` fits uploads to a slow link.
+//!   `objects/uplink` and `upload_slots` fit uploads to a slow link.
 //! - `view` presents a snapshot as a read-only file system. In it, `frontier` and `tree_packs` read directories ahead,
 //!   and `downloads` plans file data by pack. `sizes` measures a snapshot's directories.
 //! - `last_state` assigns each path of a lost machine, or of a folder that several jobs hold, to one snapshot.
@@ -83,6 +82,7 @@ mod sizes;
 mod spelling;
 pub mod spool;
 mod sqlite_names;
+mod upload_slots;
 mod verify;
 pub mod view;
 mod wildcard;

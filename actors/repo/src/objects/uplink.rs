@@ -11,15 +11,11 @@ use std::{
     time::Duration,
 };
 
-use protocol::limits::{PACK_BYTES_TARGET, PACK_BYTES_TARGET_MIN, UPLOAD_SECS_TARGET};
+use env::Clock;
+use protocol::limits::{PACK_BYTES_TARGET_MIN, UPLOAD_SECS_TARGET};
 use tokio::sync::{Notify, watch};
 
-use crate::{
-    buffers::BufferPool,
-    context::RepoContext,
-    progress::RunProgress,
-    window::{MemoryCredit, TransferStart, TransferWindow},
-};
+use crate::{progress::RunProgress, window::TransferWindow};
 
 /// The start of an upload only fills buffers, and says nothing about the link.
 const WARM_UP: Duration = Duration::from_secs(2);
@@ -28,24 +24,26 @@ const MEASUREMENT_MIN: Duration = Duration::from_secs(5);
 /// The duration of a smaller upload shows the latency, and not the rate.
 const MEASURED_BYTES_MIN: u64 = PACK_BYTES_TARGET_MIN as u64 / 4;
 
-/// The link that the uploads of one lease share.
-pub struct Uplink {
-    context: RepoContext,
-    credit: Arc<MemoryCredit>,
-    buffers: Arc<BufferPool>,
-    progress: Arc<RunProgress>,
-    state: watch::Sender<UplinkState>,
-    /// Gives out turns in the order of arrival.
-    queue: tokio::sync::Mutex<()>,
+/// The measurements that the uploads of one lease share.
+pub(crate) struct UplinkMeter {
+    pub clock: Arc<dyn Clock>,
+    pub progress: Arc<RunProgress>,
+    pub state: watch::Sender<UplinkState>,
+}
+
+impl UplinkMeter {
+    fn sample_now(&self) -> UplinkSample {
+        UplinkSample { at: self.clock.monotonic(), sent_bytes: self.state.borrow().sent_bytes }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
-struct UplinkState {
-    window: TransferWindow,
+pub(crate) struct UplinkState {
+    pub window: TransferWindow,
     /// The bytes that all attempts have sent.
-    sent_bytes: u64,
+    pub sent_bytes: u64,
     /// The bytes per second of all uploads together. `None` while the link counts as fast.
-    slow_link_rate: Option<u64>,
+    pub slow_link_rate: Option<u64>,
 }
 
 impl UplinkState {
@@ -56,106 +54,23 @@ impl UplinkState {
 
     /// The number of uploads that may run at once: the window's size, or fewer if a slow link cannot carry that many
     /// packs of the smallest size.
-    fn uploads_max(&self) -> usize {
+    pub fn uploads_max(&self) -> usize {
         let on_slow_link = |bytes: usize| (bytes / PACK_BYTES_TARGET_MIN).clamp(1, self.window.initial_size());
         self.target_bytes_in_flight().map_or(usize::MAX, on_slow_link).min(self.window.size())
     }
 
     /// The pack size that divides a slow link among the running uploads. A fast link sets no limit.
-    fn pack_bytes_max(&self) -> usize {
+    pub fn pack_bytes_max(&self) -> usize {
         let sharers = self.window.running().clamp(1, self.uploads_max());
         self.target_bytes_in_flight().map_or(usize::MAX, |bytes| (bytes / sharers).max(PACK_BYTES_TARGET_MIN))
     }
 }
 
-impl Uplink {
-    /// A link that counts as fast.
-    pub(crate) fn new(
-        context: RepoContext,
-        progress: Arc<RunProgress>,
-        window: TransferWindow,
-        credit: Arc<MemoryCredit>,
-        buffers: Arc<BufferPool>,
-    ) -> Arc<Self> {
-        let state = watch::Sender::new(UplinkState { window, sent_bytes: 0, slow_link_rate: None });
-        Arc::new(Self { context, credit, buffers, progress, state, queue: tokio::sync::Mutex::default() })
-    }
-
-    /// Waits until the link has room for another upload.
-    pub async fn wait_for_slot(self: &Arc<Self>) -> UploadSlot {
-        // The lock is fair, so uploads get their slots in the order of arrival.
-        let _queue_guard = self.queue.lock().await;
-        // The sender is a part of `self`, so this does not fail.
-        let _ = self.state.subscribe().wait_for(|state| state.window.running() < state.uploads_max()).await;
-        let mut started = TransferStart::default();
-        self.state.send_modify(|state| started = state.window.start(self.context.read_work_meter()));
-        UploadSlot { uplink: self.clone(), started, stored_bytes: None }
-    }
-
-    /// Records that an upload was abandoned while it was sending. Its retries can no longer end a wait that they began.
-    pub fn record_abandoned_upload(&self) {
-        self.progress.set_wait_reason(None);
-    }
-
-    fn sample_now(&self) -> UplinkSample {
-        UplinkSample { at: self.context.clock.monotonic(), sent_bytes: self.state.borrow().sent_bytes }
-    }
-}
-
-/// The right to upload one object.
-pub struct UploadSlot {
-    uplink: Arc<Uplink>,
-    started: TransferStart,
-    stored_bytes: Option<u64>,
-}
-
-impl UploadSlot {
-    /// The size to which a pack of `len` bytes should be cut, if it is too large for the link.
-    pub fn split_size(&self, len: usize) -> Option<usize> {
-        let size = self.uplink.state.borrow().pack_bytes_max();
-        // The margin lies below that of `MeteredUpload::wait_until_too_large`, so that no upload is abandoned as it
-        // starts.
-        (len > size.saturating_add(size / 4)).then_some(size)
-    }
-
-    /// Begins the upload of `len` bytes.
-    pub fn begin_upload(&self, len: usize) -> MeteredUpload {
-        MeteredUpload { uplink: self.uplink.clone(), len: len as u64, too_large: Arc::default() }
-    }
-
-    /// Releases the slot by dropping it, with the length of the object if it has been stored.
-    pub fn finish(mut self, stored_bytes: Option<u64>) {
-        self.stored_bytes = stored_bytes;
-    }
-}
-
-impl Drop for UploadSlot {
-    fn drop(&mut self) {
-        let Uplink { context, credit, buffers, state, .. } = &*self.uplink;
-        state.send_modify(|state| {
-            state.window.finish(
-                self.started,
-                context.read_work_meter(),
-                self.stored_bytes,
-                context.objects.retry_count(),
-            );
-            // Memory follows the number of uploads only on a fast link. A slow one keeps little data in flight.
-            if self.stored_bytes.is_some() && state.slow_link_rate.is_none() {
-                let taken_back =
-                    credit.resize_for_transfers(state.window.transfers_needing_memory(), PACK_BYTES_TARGET);
-                if taken_back > 0 {
-                    buffers.release_free_buffers();
-                }
-            }
-        });
-    }
-}
-
 /// The upload of one object, which may take several attempts.
 pub struct MeteredUpload {
-    uplink: Arc<Uplink>,
-    len: u64,
-    too_large: Arc<Notify>,
+    pub(crate) uplink: Arc<UplinkMeter>,
+    pub(crate) len: u64,
+    pub(crate) too_large: Arc<Notify>,
 }
 
 impl MeteredUpload {
@@ -173,7 +88,7 @@ impl MeteredUpload {
 
 /// Measures one attempt at an upload.
 pub struct UploadMeter {
-    uplink: Arc<Uplink>,
+    uplink: Arc<UplinkMeter>,
     len: u64,
     too_large: Arc<Notify>,
     attempt: Mutex<UploadAttempt>,
@@ -210,7 +125,7 @@ impl UploadMeter {
     pub fn record_sent(&self, bytes: usize) {
         let bytes = bytes as u64;
         let mut attempt = self.attempt.lock().unwrap_or_else(PoisonError::into_inner);
-        let Uplink { progress, state, .. } = &*self.uplink;
+        let UplinkMeter { progress, state, .. } = &*self.uplink;
         let now = self.uplink.sample_now();
         attempt.sent_bytes += bytes;
         progress.add_in_flight(bytes);

@@ -21,7 +21,7 @@ use crate::{
     },
     context::RepoContext,
     error::{RepoError, RepoErrorKind},
-    objects::uplink::Uplink,
+    upload_slots::Uplink,
 };
 
 pub struct UploadWorkerArguments {

@@ -43,10 +43,11 @@ use crate::{
     encrypt::ChunkEncryptor,
     error::{RepoError, RepoErrorKind},
     index::ChunkIndex,
-    objects::{ExpectedObject, uplink::Uplink},
+    objects::ExpectedObject,
     paths,
     progress::RunProgress,
     recheck,
+    upload_slots::Uplink,
     window::TransferWindow,
 };
 
