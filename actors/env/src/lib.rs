@@ -19,7 +19,6 @@ pub mod future;
 pub mod host;
 pub mod installer;
 pub mod local;
-pub mod locks;
 pub mod net;
 pub mod notifier;
 pub mod store;
@@ -38,7 +37,7 @@ pub use host::Host;
 pub use installer::Installer;
 pub use net::Net;
 pub use notifier::Notifier;
-pub use store::{ObjectStore, Storages, TicketedStore};
+pub use store::{ObjectStore, Storages, TicketedStore, locks};
 
 /// Everything a node is given at its start.
 #[derive(Clone)]

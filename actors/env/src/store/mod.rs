@@ -4,6 +4,8 @@
 //! Both are made for one storage; retries, tickets about to expire and the choice
 //! of an orchestrator are the caller's business.
 
+pub mod locks;
+
 use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
@@ -14,7 +16,7 @@ use protocol::{
     wire::{PutTicket, ReadTicket},
 };
 
-use crate::locks::{LockError, LockReport, LockTask};
+use self::locks::{LockError, LockReport, LockTask};
 
 /// Why a request to storage failed, by what the caller should do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

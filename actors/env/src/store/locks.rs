@@ -2,7 +2,7 @@
 
 use protocol::{limits::LOCK_DAYS_MIN, time::UnixMillis};
 
-use crate::store::StoreError;
+use super::StoreError;
 
 /// A task that concerns the locks of a repository's objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
