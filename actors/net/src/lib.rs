@@ -6,13 +6,12 @@
 //!   connection limits per kind of caller.
 //! - `link` fails over between orchestrators. `link/replica` reads from an orchestrator without a quorum, after looking
 //!   for one that has it.
-//! - `fallback` carries QUIC in a WebSocket where UDP is blocked.
+//! - `endpoint/fallback` carries QUIC in a WebSocket where UDP is blocked.
 //! - `db` is redb on the local disk. It checks a file before writing to it, and recovers from crashes and full disks.
 
 pub mod connections;
 pub mod db;
 pub mod endpoint;
-mod fallback;
 pub mod handshakes;
 pub mod identity;
 pub mod link;

@@ -33,11 +33,8 @@ use protocol::{
 };
 
 use self::{connect::CurrentConnection, reachability::Reachability, report::LinkHistory};
-pub use self::{
-    report::LinkReport,
-    route::{LastRoute, ROUTE},
-    trust::TrustAnchors,
-};
+pub use self::{report::LinkReport, trust::TrustAnchors};
+pub use crate::endpoint::last_route::{LastRoute, ROUTE};
 use crate::{KeepAlivePace, PeerConnection, QuicEndpoint, peer::typed_reply, tasks::TaskGroup};
 
 /// Short enough to try two dead orchestrators and reach a third within five seconds.

@@ -1,6 +1,4 @@
 //! Remembers a link's route in the `route` file, and returns to a better route when one works again.
-//!
-//! Invariant: the file only affects timing and status output. It is absent while the best route works.
 
 use std::{
     sync::{Arc, Weak},
@@ -9,59 +7,12 @@ use std::{
 
 use env::Env;
 use protocol::{failure::Failure, record::Route, wire::Hello};
-use serde::{Deserialize, Serialize};
 
-use super::{ClusterLink, CurrentConnection, DIAL_TIMEOUT, LinkState, Reachability, lock};
-use crate::{
-    AGENT, KeepAlivePace,
-    state_file::{OnDamage, StateFile, WriterLocking},
-};
+use super::{ClusterLink, CurrentConnection, DIAL_TIMEOUT, LastRoute, LinkState, Reachability, lock};
+use crate::{AGENT, KeepAlivePace};
 
-/// The route that last worked. Every role that has a link keeps this file.
-pub static ROUTE: StateFile<LastRoute> =
-    StateFile::new("route", WriterLocking::Unlocked, OnDamage::Discard, "the next connection may take longer");
 /// The interval at which a link on a fallback tries the better routes. An attempt costs a few packets.
 const RETURN_INTERVAL: Duration = Duration::from_secs(20);
-
-/// The route of this machine's latest connection to an orchestrator.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastRoute {
-    is_tunnel: bool,
-    is_public: bool,
-    /// The reason why the agent could not connect since.
-    pub problem: Option<String>,
-}
-
-impl LastRoute {
-    /// Reads the file. Returns the default route if it is absent.
-    pub fn load(env: &Env) -> Self {
-        env.net.tunnels().and_then(|_| ROUTE.load(&*env.disk)).unwrap_or_default()
-    }
-
-    /// The route.
-    pub fn route(&self) -> Route {
-        Route { is_tunnel: self.is_tunnel, is_public: self.is_public }
-    }
-
-    fn of(Route { is_tunnel, is_public }: Route) -> Self {
-        Self { is_tunnel, is_public, problem: None }
-    }
-
-    /// Writes the file if the route has changed, or removes it for the best route. Failures are only logged.
-    fn save(&self, env: &Env) {
-        // An operator makes no backups, which would repair the file. After a failure, the warning is repeated.
-        let _ = ROUTE.repair(&*env.disk);
-        if *self == Self::load(env) {
-            return;
-        }
-        let is_saved = if *self == Self::default() {
-            env.disk.remove(ROUTE.name).is_ok()
-        } else {
-            ROUTE.write(&*env.disk, self).is_ok()
-        };
-        tracing::debug!(route = %self.route(), problem = ?self.problem, is_saved, "the route has changed");
-    }
-}
 
 impl ClusterLink {
     /// Records the route of a new connection, and starts to look for a better one if there is any.
@@ -83,7 +34,9 @@ impl ClusterLink {
         let reachability = Reachability::of(&*env.net, vec![(address.to_owned(), Err(failure.clone()))]).await;
         let problem =
             if reachability.is_offline { reachability.describe_wait(failure) } else { failure.message.clone() };
-        LastRoute { problem: Some(problem), ..LastRoute::load(env) }.save(env);
+        let mut last_route = LastRoute::load(env);
+        last_route.problem = Some(problem);
+        last_route.save(env);
     }
 
     /// Moves to a better route to the same orchestrator, and returns it. Returns `None` if none works, or if the link

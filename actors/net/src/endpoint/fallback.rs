@@ -21,7 +21,7 @@ use protocol::{
     wire,
 };
 
-use super::{KeepAlivePace, PeerConnection, QuicEndpoint, link::LastRoute};
+use super::{KeepAlivePace, PeerConnection, QuicEndpoint, last_route::LastRoute};
 
 /// The head start of each route over the next best.
 const HEAD_START: Duration = Duration::from_millis(150);
@@ -32,7 +32,7 @@ const PUBLIC_TUNNEL_TIME: Duration = Duration::from_millis(2500);
 
 /// An endpoint's state for choosing routes.
 #[derive(Clone, Default)]
-pub(super) struct RouteChoice {
+pub(crate) struct RouteChoice {
     /// If set, only better routes are tried.
     pub better_than: Option<Route>,
     /// Whether the endpoint has opened a tunnel.

@@ -1,5 +1,8 @@
 //! A node's QUIC endpoint: one UDP socket for outgoing and incoming connections.
 
+mod fallback;
+pub(crate) mod last_route;
+
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use control::network::addresses;
@@ -12,8 +15,8 @@ use protocol::{
 };
 use quinn::{ClientConfig, Connection, EndpointConfig, ServerConfig, TransportConfig, VarInt};
 
+use self::fallback::RouteChoice;
 use super::{
-    fallback::RouteChoice,
     peer::{CLOSE_DONE, PeerConnection},
     tls::TlsCredentials,
 };
