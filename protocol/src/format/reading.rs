@@ -47,20 +47,56 @@ impl Manifest {
     }
 }
 
+/// The effect of a problem on its entry. A manifest stores it as the first words of the reason, which never change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProblemKind {
+    /// The entry could not be read. Its reason has no fixed words.
+    Unreadable,
+    /// The file was stored although it changed while it was read.
+    Torn,
+    /// The contents were stored, and only extended attributes are missing.
+    LostAttributes,
+}
+
 impl PathProblem {
-    /// The reason of a torn file. Readers recognise it by its first words, which all releases have written.
+    /// The reason of an ordinary torn file.
     pub const TORN: &str = "it changed while it was being read; the backup contains the data as it was read";
-
-    /// The first words, in all releases, of the reason of an entry that was stored without all its extended attributes.
+    /// The first words of the reason of [`ProblemKind::LostAttributes`].
     pub const LOST_XATTRS: &str = "its extended attributes were not backed up";
+    const KIND_PREFIXES: [(&str, ProblemKind); 2] =
+        [("it changed while it was ", ProblemKind::Torn), (Self::LOST_XATTRS, ProblemKind::LostAttributes)];
 
-    /// Whether the contents were stored, and only attributes are missing.
-    pub fn is_about_attributes(&self) -> bool {
-        self.reason.starts_with(Self::LOST_XATTRS)
+    /// Decodes the kind, whichever release has stored the problem.
+    pub fn kind(&self) -> ProblemKind {
+        let known = Self::KIND_PREFIXES.into_iter().find(|(prefix, _)| self.reason.starts_with(prefix));
+        known.map_or(ProblemKind::Unreadable, |(_, kind)| kind)
     }
 
-    /// Whether the file was stored although it changed while it was read.
+    /// Whether its kind is [`ProblemKind::LostAttributes`].
+    pub fn is_about_attributes(&self) -> bool {
+        self.kind() == ProblemKind::LostAttributes
+    }
+
+    /// Whether its kind is [`ProblemKind::Torn`].
     pub fn is_torn(&self) -> bool {
-        self.reason.starts_with("it changed while it was ")
+        self.kind() == ProblemKind::Torn
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_reasons_keep_their_kinds() {
+        for (reason, kind) in [
+            (PathProblem::TORN, ProblemKind::Torn),
+            ("it changed while it was in use, and this backup leaves out its journal; back up both", ProblemKind::Torn),
+            ("its extended attributes were not backed up in full", ProblemKind::LostAttributes),
+            ("Permission denied (os error 13)", ProblemKind::Unreadable),
+            ("cannot read \"it changed while it was open\"", ProblemKind::Unreadable),
+        ] {
+            assert_eq!(PathProblem { path: "/a".into(), reason: reason.into() }.kind(), kind, "{reason}");
+        }
     }
 }
