@@ -4,9 +4,13 @@
 //! Time and random numbers are arguments, so that every replica decides alike,
 //! and every run replays.
 //!
-//! It has the ledger state machine, record merging, authorization, failover, policies, schedules, retention, snapshot
-//! selection and state, plans for prunes and copies, the health of clients and of the cluster, the report and its
-//! formats, and upgrades. `docs/design/decisions.md` names the module that answers each question.
+//! `docs/design/decisions.md` names the module that answers each question. No module imports one on a later floor:
+//!
+//! ```text
+//! advice, schedule, series, run_history, voting ◀── ledger ◀── records ◀── access, network, policy
+//! ◀── orders, quota, retention, upgrade ◀── snapshots ◀── checks, copies ◀── damage, prune ◀── problem
+//! ◀── health, locks ◀── alerts ◀── cluster_health ◀── report
+//! ```
 
 pub mod access;
 pub mod advice;

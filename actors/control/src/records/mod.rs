@@ -24,8 +24,8 @@ use protocol::{
     codec::DecodeError,
     ids::{ClientId, ClusterId, DomainId, Hash, NodeId, PublicKey, RepositoryId, TokenId},
     record::{
-        AllowedAuthors, Domain, Keyset, NodeAddress, Orchestrator, Payload, Person, Record, SecretId, ServedPage,
-        SignedRecord, Storage, StorageFlag, Subject, TokenTerms, Version,
+        AllowedAuthors, Domain, Keyset, NodeAddress, Payload, Person, Record, SecretId, ServedPage, SignedRecord,
+        Storage, StorageFlag, Subject, TokenTerms, Version,
     },
     time::UnixMillis,
 };

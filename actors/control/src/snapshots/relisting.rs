@@ -8,9 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     ids::{ClientId, SnapshotId},
-    replicated::{Disposition, Forgotten, ForgottenBy, SnapshotRecord},
-    time::UnixMillis,
-    wire::ReviewedSnapshot,
+    replicated::{ForgottenBy, SnapshotRecord},
 };
 
 use super::{FallbackOriginal, MarkedSnapshot, fallback_originals, originals_of_rewrites};
