@@ -7,7 +7,7 @@ use protocol::{
     wire::{StorageHealth, StorageSpace, UsageSample},
 };
 
-pub use crate::problem::storages::forecast_phrase;
+pub use crate::problem::forecast_phrase;
 
 /// Growth is averaged over whole weeks, because weekly prunes make the stored bytes rise and fall.
 const GROWTH_DAYS: usize = 28;

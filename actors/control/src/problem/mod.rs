@@ -15,7 +15,10 @@ pub mod table;
 #[cfg(test)]
 mod tests;
 
-use protocol::replicated::{HealthIssue, IssueKind, Severity};
+use protocol::{
+    replicated::{HealthIssue, IssueKind, Severity},
+    wire::StorageSpace,
+};
 
 use self::table::new_issue;
 pub use self::{
@@ -153,4 +156,13 @@ fn joined<const N: usize>(parts: [&String; N]) -> String {
         append(&mut text, part);
     }
     text
+}
+
+/// The forecast as a phrase, such as `full in about 41 days`.
+pub fn forecast_phrase(space: &StorageSpace) -> Option<String> {
+    Some(match space.days_left()? {
+        0 | 1 => "full in about a day".into(),
+        days @ 2..730 => format!("full in about {days} days"),
+        _ => "full in more than two years".into(),
+    })
 }

@@ -9,7 +9,7 @@ use protocol::{
     wire::StorageSpace,
 };
 
-use super::ProblemText;
+use super::{ProblemText, forecast_phrase};
 use crate::{
     advice::{
         Cure, check_storage_advice, free_space_advice,
@@ -273,13 +273,4 @@ pub fn unsigned_copy_source(storage: &Storage) -> HealthIssue {
 /// `warning` names a storage or domain whose name is not unique, and says what follows from that.
 pub fn shared_name(warning: &str) -> HealthIssue {
     ProblemText::from_issue_text(warning, "").into_issue(IssueKind::Configuration)
-}
-
-/// The forecast as a phrase, such as `full in about 41 days`.
-pub fn forecast_phrase(space: &StorageSpace) -> Option<String> {
-    Some(match space.days_left()? {
-        0 | 1 => "full in about a day".into(),
-        days @ 2..730 => format!("full in about {days} days"),
-        _ => "full in more than two years".into(),
-    })
 }

@@ -6,16 +6,10 @@
 use protocol::{
     ids::Hash,
     limits,
-    record::{
-        Record,
-        reconcile::{FANOUT, Prefix},
-    },
+    record::{Record, reconcile::Prefix},
 };
 
 use super::RecordSet;
-
-/// The number of shards for gossip. The first digit of a record's hash selects its shard.
-pub const SHARDS: usize = FANOUT;
 
 impl RecordSet {
     /// The digest of the whole set.

@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
 };
 
-pub use digest::{SHARDS, settled_count};
+pub use digest::settled_count;
 use protocol::{
     codec::DecodeError,
     ids::{ClientId, ClusterId, DomainId, Hash, NodeId, PublicKey, RepositoryId, TokenId},

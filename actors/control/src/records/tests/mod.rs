@@ -327,7 +327,7 @@ fn digests_are_the_fingerprints_of_ranges() {
     let many = set_of(&many());
     let shards: Vec<Hash> = many.shard_digests().collect();
     assert_eq!(many.digest(), fingerprint_of_parts(&shards), "more than a list may have");
-    assert_eq!(shards.len(), SHARDS);
+    assert_eq!(shards.len(), protocol::record::reconcile::FANOUT);
 }
 
 /// Keysets with different sets of authors.
