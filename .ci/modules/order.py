@@ -28,6 +28,12 @@ KNOWN_CIRCLES = {
     "protocol": ["format, kit_words, local, record, replicated, share, token, wire"],
     "actors/client": ["damage, ticketed_objects", "identity, read"],
     "actors/operator": ["adoption, public_address, roster"],
+    "node/admin": ["erase, storage"],
+    "node/host": [
+        "cache, disk, disk_layout, disk_marker, files, fs_snapshot, host, mount_table",
+        "os, shadow_copy, windows_formats",
+        "proxy, tunnel",
+    ],
 }
 ARROW = "◀──"
 TOKEN = re.compile(
