@@ -6,8 +6,6 @@ use askama::Template;
 use node_host::text::{escape_controls, path_word, shell_word};
 use protocol::path::{OsStr, OsStrExt as _};
 
-use crate::page::PageContext;
-
 /// A command line with a button to copy it. Templates insert it with `|safe`; it escapes its own text.
 #[derive(Debug, Clone, Template)]
 #[template(path = "command.html")]
@@ -20,17 +18,6 @@ pub(super) struct CommandLine {
     needs_separator: bool,
     /// The commands that run before this one, each followed by `&&`.
     earlier: String,
-}
-
-/// A command line that stays folded away until it is asked for.
-#[derive(Template)]
-#[template(
-    ext = "html",
-    source = r#"{% if is_shown %}<details class="cli"><summary>Show the command</summary>{{ command|safe }}</details>{% endif %}"#
-)]
-pub(super) struct FoldedCommand<'a> {
-    command: &'a CommandLine,
-    is_shown: bool,
 }
 
 impl CommandLine {
@@ -87,11 +74,6 @@ impl CommandLine {
         // Windows PowerShell has no `&&`, so there the second command always runs.
         let separator = if cfg!(windows) { "" } else { " &&" };
         Self { earlier: format!("{}{separator}\n{}", self.text(), next.earlier), ..next }
-    }
-
-    /// The command as an alternative to a button or a form. A household's page leaves it out.
-    pub(super) fn folded(&self, page: &PageContext) -> FoldedCommand<'_> {
-        FoldedCommand { command: self, is_shown: !page.is_household() }
     }
 
     /// The command line as plain text.

@@ -1,9 +1,8 @@
 //! The error type of pages. Handlers return it, and the security layer renders it with the page's navigation.
 
-use askama::Template;
 use axum::{
     http::StatusCode,
-    response::{Html, IntoResponse, Response},
+    response::{IntoResponse, Response},
 };
 use env::store::StoreError;
 use node_session::{
@@ -13,8 +12,6 @@ use node_session::{
 use protocol::failure::Failure;
 use repo::RepoError;
 
-use super::page::{MessageHtml, PageContext};
-
 /// The reason why a page cannot be shown or an action was not done.
 #[derive(Debug, Clone)]
 pub(super) struct PageError {
@@ -23,19 +20,6 @@ pub(super) struct PageError {
     pub(super) message: String,
     /// The next step, or nothing.
     pub(super) hint: String,
-}
-
-#[derive(Template)]
-#[template(path = "error.html")]
-struct ErrorPage<'a> {
-    page: PageContext,
-    error: &'a PageError,
-}
-
-#[derive(Template)]
-#[template(path = "signed_out.html")]
-struct SignedOutPage<'a> {
-    error: &'a PageError,
 }
 
 impl PageError {
@@ -55,30 +39,9 @@ impl PageError {
         Self { hint: hint.into(), ..self }
     }
 
-    /// The message and the hint, for a template.
-    pub(super) fn prose(&self) -> MessageHtml {
-        MessageHtml::new(&format!("{} {}", self.message, self.hint))
-    }
-
     /// Whether the same request may succeed later.
     pub(super) fn is_temporary(&self) -> bool {
         self.status == StatusCode::SERVICE_UNAVAILABLE
-    }
-
-    pub(super) fn render(&self, page: PageContext) -> Response {
-        self.respond(ErrorPage { page, error: self }.render())
-    }
-
-    /// Renders the error without navigation, which would reveal the secret prefix.
-    pub(super) fn render_signed_out(&self) -> Response {
-        self.respond(SignedOutPage { error: self }.render())
-    }
-
-    fn respond(&self, html: askama::Result<String>) -> Response {
-        match html {
-            Ok(html) => (self.status, Html(html)).into_response(),
-            Err(_) => (self.status, self.message.clone()).into_response(),
-        }
     }
 }
 

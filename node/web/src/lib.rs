@@ -5,11 +5,19 @@
 //! Templates are in `node/web/templates`, and the stylesheet and scripts in `node/web/assets`.
 //!
 //! The fleet pages are a second front end to the code in `node_admin`.
+//!
+//! Dependencies run one way. Each module imports only modules that come before it.
+//!
+//! ```text
+//! command, error ◀── page ◀── routes, security ◀── loopback, my_backups, restore ◀── enroll ◀── fleet
+//! ◀── server, service
+//! ```
 
 mod command;
 mod enroll;
 mod error;
 mod fleet;
+mod loopback;
 mod my_backups;
 mod page;
 mod restore;
@@ -129,7 +137,7 @@ async fn open_in_browser(
     output.status("The page opens in your browser. Press Ctrl-C to stop.");
     let served = tokio::select! {
         () = stop => Ok(()),
-        served = my_backups::browser::open_until_idle(&server) => served,
+        served = server::browser::open_until_idle(&server) => served,
     };
     server.close().await.and(served)
 }

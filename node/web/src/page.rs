@@ -23,7 +23,7 @@ use node_session::error::CliError;
 use protocol::ids::ClientId;
 use tokio::time::Instant;
 
-use super::{command::CommandLine, error::PageError, fleet::PolicyEffectsView};
+use super::{command::CommandLine, error::PageError};
 
 /// The role of the server's key. It only selects what is shown; the orchestrators enforce it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -97,8 +97,8 @@ pub(super) struct ActionNotice {
     pub(super) token: Option<NoticeToken>,
     /// Warnings and next steps.
     pub(super) notes: Vec<MessageHtml>,
-    /// The effects of a policy change.
-    pub(super) effects: Option<PolicyEffectsView>,
+    /// The effects of a policy change, as HTML.
+    pub(super) effects: Option<String>,
 }
 
 /// The text of a token that was just created.
@@ -312,6 +312,24 @@ pub(super) fn render(template: &impl Template) -> Result<Response, PageError> {
     Ok(Html(html).into_response())
 }
 
+/// A command line that stays folded away until it is asked for.
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"{% if is_shown %}<details class="cli"><summary>Show the command</summary>{{ command|safe }}</details>{% endif %}"#
+)]
+pub(super) struct FoldedCommand<'a> {
+    command: &'a CommandLine,
+    is_shown: bool,
+}
+
+impl CommandLine {
+    /// The command as an alternative to a button or a form. A household's page leaves it out.
+    pub(super) fn folded(&self, page: &PageContext) -> FoldedCommand<'_> {
+        FoldedCommand { command: self, is_shown: !page.is_household() }
+    }
+}
+
 /// A message in which `backticks` mark commands. Templates insert it with `|safe`; it escapes its own text.
 #[derive(Template)]
 #[template(
@@ -344,5 +362,12 @@ impl MessageHtml {
         let pieces: Vec<&str> = text.split('`').collect();
         let part = |pair: &[&str]| (pair[0].to_owned(), pair.get(1).copied().unwrap_or_default().to_owned());
         Self { parts: pieces.chunks(2).map(part).collect() }
+    }
+}
+
+impl PageError {
+    /// The message and the hint, for a template.
+    pub(super) fn prose(&self) -> MessageHtml {
+        MessageHtml::new(&format!("{} {}", self.message, self.hint))
     }
 }

@@ -10,11 +10,12 @@ use std::{
     time::Duration,
 };
 
+use askama::Template;
 use axum::{
     extract::{Request, State},
     http::{HeaderMap, HeaderValue, Method, StatusCode, header},
     middleware::Next,
-    response::{IntoResponse as _, Redirect, Response},
+    response::{Html, IntoResponse as _, Redirect, Response},
 };
 use data_encoding::BASE64URL_NOPAD;
 use env::Rng;
@@ -237,6 +238,37 @@ pub(super) async fn run_page(
     match response.extensions_mut().remove::<PageError>() {
         Some(error) => error.render(page),
         None => response,
+    }
+}
+
+#[derive(Template)]
+#[template(path = "error.html")]
+struct ErrorPage<'a> {
+    page: PageContext,
+    error: &'a PageError,
+}
+
+#[derive(Template)]
+#[template(path = "signed_out.html")]
+struct SignedOutPage<'a> {
+    error: &'a PageError,
+}
+
+impl PageError {
+    pub(super) fn render(&self, page: PageContext) -> Response {
+        self.respond(ErrorPage { page, error: self }.render())
+    }
+
+    /// Renders the error without navigation, which would reveal the secret prefix.
+    fn render_signed_out(&self) -> Response {
+        self.respond(SignedOutPage { error: self }.render())
+    }
+
+    fn respond(&self, html: askama::Result<String>) -> Response {
+        match html {
+            Ok(html) => (self.status, Html(html)).into_response(),
+            Err(_) => (self.status, self.message.clone()).into_response(),
+        }
     }
 }
 

@@ -28,10 +28,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use self::steps::EnrolledMachine;
 use crate::{
     error::PageError,
+    loopback::{self, listen},
     page::{PageContext, SiteConfig, render},
-    routes::{get, post},
+    routes::{asset, get, post},
     security::{self, LinkGate},
-    server::{application, asset, listen},
 };
 
 /// The time after which an unused page ends. Copying the kit by hand takes a few minutes.
@@ -82,13 +82,7 @@ impl EnrollServer {
             SiteConfig { base: format!("/{}", security::new_secret()), is_enrollment: true, ..SiteConfig::default() };
         let gate = Arc::new(LinkGate::new(site));
         let link = format!("http://127.0.0.1:{port}{}", gate.new_link());
-        let app = application(gate, pages);
-        let tasks = TaskGroup::new();
-        tasks.spawn(async move {
-            // axum retries failed accepts, so this does not return.
-            let _ = axum::serve(listener, app).await;
-        });
-        Ok(Self { link, shared: state, _tasks: tasks })
+        Ok(Self { link, shared: state, _tasks: loopback::serve(listener, gate, pages) })
     }
 
     /// The one-time link.

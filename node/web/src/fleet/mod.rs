@@ -33,7 +33,6 @@ use node_session::{
 };
 use protocol::{crypto::encryption::EncryptedBox, time::UnixMillis};
 
-pub(super) use self::policies::preview::PolicyEffectsView;
 use self::{
     cluster::{alert_targets, health},
     machine::{holds, lockout, order_restore, recovery, runs, snapshots},
@@ -95,24 +94,22 @@ impl FleetState {
         }
     }
 
-    /// Opens the operator's directory `home`. A service fails here if its key is refused, but not if the cluster is
-    /// unreachable.
-    pub(super) async fn open(home: &Path, is_service: bool) -> Result<Self, CliError> {
+    /// Opens the operator's directory `home`.
+    pub(super) async fn open(home: &Path) -> Result<Self, CliError> {
         let session = OperatorSession::open(home).await?;
         let cluster_name = session.home.admin_key_and_cluster()?.1.name;
-        let is_household = is_service && crate::service::is_household(home);
-        if is_service && home == Path::new(crate::service::SYSTEM_DIRECTORY) {
-            node_session::advice::advise_with_sudo();
-        }
-        let fleet = Self { is_service, is_household, ..Self::new(session, cluster_name, home) };
+        Ok(Self::new(session, cluster_name, home))
+    }
+
+    /// Makes this the state of a service. It fails if the key is refused, but not if the cluster is unreachable.
+    pub(super) async fn start_service(&mut self, is_household: bool) -> Result<(), CliError> {
+        self.is_service = true;
+        self.is_household = is_household;
         // The service must also start during an outage, so each request repeats this check.
-        if is_service
-            && let Ok(Err(error)) = tokio::time::timeout(access::ROLE_TIMEOUT, Box::pin(fleet.fetch_access())).await
-            && error.code == ErrorCode::Denied
-        {
-            return Err(error);
+        match tokio::time::timeout(access::ROLE_TIMEOUT, Box::pin(self.fetch_access())).await {
+            Ok(Err(error)) if error.code == ErrorCode::Denied => Err(error),
+            _ => Ok(()),
         }
-        Ok(fleet)
     }
 
     /// Builds the state for an unlocked service: a second connection, which uses the admin key `seed`.

@@ -1,8 +1,7 @@
 //! The page "My backups", which shows an ordinary user the state of the machine's backups.
 //!
-//! The user's own process serves it, and asks the agent over the local socket. `browser` opens it from the menu entry.
+//! The user's own process serves it, and asks the agent over the local socket.
 
-pub(super) mod browser;
 mod not_enrolled;
 
 use actors_client::LocalLink;

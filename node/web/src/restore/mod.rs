@@ -61,8 +61,7 @@ use self::{
 };
 use super::{
     error::PageError,
-    routes::{get, post},
-    server::asset,
+    routes::{asset, get, post},
 };
 
 /// The time after which a page reports that the orchestrators do not answer. A running restore keeps waiting.

@@ -43,7 +43,7 @@ pub use self::{
 use self::{gate::LoginGate, listener::ServiceListener, login_file::LoginFile};
 use crate::{
     fleet::{self, FleetState},
-    server,
+    routes,
 };
 
 /// Opens the directory of a service that `web init` has prepared.
@@ -66,7 +66,12 @@ async fn serve(path: &Path, output: CommandOutput) -> Result<(), CliError> {
     let _ = disk.keep_reserve();
     let logins = LoginFile::new(disk, path);
     logins.read()?;
-    let fleet = Arc::new(FleetState::open(path, true).await?);
+    let mut fleet = FleetState::open(path).await?;
+    if path == Path::new(SYSTEM_DIRECTORY) {
+        node_session::advice::advise_with_sudo();
+    }
+    fleet.start_service(is_household(path)).await?;
+    let fleet = Arc::new(fleet);
     let listener = ServiceListener::bind(&settings, path).await?;
     let mut signals =
         StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
@@ -82,7 +87,7 @@ async fn serve(path: &Path, output: CommandOutput) -> Result<(), CliError> {
     let env = fleet.session.env().clone();
     let gate = Arc::new(LoginGate::new(fleet.clone(), settings, logins));
     let own_pages = sessions::router(gate.clone()).merge(unlock::router(gate.clone()));
-    let mut pages = server::common_routes("").merge(fleet::router(fleet.clone())).merge(own_pages);
+    let mut pages = routes::common_routes("").merge(fleet::router(fleet.clone())).merge(own_pages);
     if fleet.is_household {
         pages = pages.merge(unlock::locked_file_pages());
     }

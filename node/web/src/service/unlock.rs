@@ -31,9 +31,8 @@ use crate::{
     fleet::FleetState,
     page::{BrowserSession, PageContext, render},
     restore,
-    routes::{get, post},
+    routes::{asset, get, post},
     security,
-    server::asset,
 };
 
 /// The limit that axum applies to a form.

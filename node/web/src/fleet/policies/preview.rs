@@ -50,7 +50,7 @@ pub(crate) struct PolicyPreviewPage {
 /// The effects and warnings of a change, which are shown both before and after it is saved.
 #[derive(Template)]
 #[template(path = "fleet/effects.html")]
-pub(crate) struct PolicyEffectsView {
+struct PolicyEffectsView {
     /// Each effect with its class in the stylesheet and its advice.
     effects: Vec<(EffectParagraph, &'static str, Option<MessageHtml>)>,
     warnings: Vec<IssueView>,
@@ -82,7 +82,8 @@ pub(crate) fn redirect_after_save(
     {
         effects.warnings.push(IssueView::new(Severity::Warning, &expiring.text(false), ""));
     }
-    page.redirect_with_notice(path, ActionNotice { effects: Some(effects), ..ActionNotice::new(text, command) })
+    let notice = ActionNotice { effects: Some(effects.to_string()), ..ActionNotice::new(text, command) };
+    page.redirect_with_notice(path, notice)
 }
 
 #[derive(Default)]

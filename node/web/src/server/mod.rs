@@ -1,20 +1,15 @@
 //! The HTTP server: opens the directories, assembles the routes and listens on loopback.
 
+pub(super) mod browser;
+
 use std::{
-    net::Ipv4Addr,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use actors_client::{KitReader, LocalLink};
 use actors_net::tasks::TaskGroup;
-use axum::{
-    Router,
-    http::header,
-    middleware,
-    response::Redirect,
-    routing::{MethodRouter, get},
-};
+use axum::{Router, middleware};
 use node_session::{
     error::CliError,
     home,
@@ -23,14 +18,12 @@ use node_session::{
 };
 use tokio::net::TcpListener;
 
+use self::browser::LastUse;
 use super::{
-    error::PageError,
     fleet::{self, FleetState, SampleHistory},
-    my_backups::{
-        self,
-        browser::{self, LastUse},
-    },
-    page::{PageContext, SiteConfig},
+    loopback::{self, listen},
+    my_backups,
+    page::SiteConfig,
     restore,
     security::{self, LinkGate},
 };
@@ -54,7 +47,7 @@ pub struct WebServer {
     port: u16,
     fleet: Option<Arc<FleetState>>,
     restore: Option<Arc<restore::RestorePagesState>>,
-    pub(super) last_use: LastUse,
+    last_use: LastUse,
     tasks: TaskGroup,
 }
 
@@ -65,7 +58,7 @@ impl WebServer {
         let mut fleet = None;
         let mut restore = None;
         if let Some(home) = &options.home {
-            let mut state = FleetState::open(home, false).await?;
+            let mut state = FleetState::open(home).await?;
             state.sample_history.clone_from(&options.sample);
             state.data_dir.clone_from(&options.data_dir);
             fleet = Some(Arc::new(state));
@@ -144,12 +137,7 @@ impl WebServer {
         let last_use = LastUse::default();
         let pages = pages.layer(middleware::from_fn_with_state(last_use.clone(), browser::record_use));
         let gate = Arc::new(LinkGate::new(site));
-        let app = application(gate.clone(), pages);
-        let tasks = TaskGroup::new();
-        tasks.spawn(async move {
-            // axum retries failed accepts, so this does not return.
-            let _ = axum::serve(listener, app).await;
-        });
+        let tasks = loopback::serve(listener, gate.clone(), pages);
         Self { gate, port, fleet, restore, last_use, tasks }
     }
 
@@ -168,7 +156,7 @@ impl WebServer {
         (self.fleet.is_some(), self.restore.is_some())
     }
 
-    pub(super) fn is_restoring(&self) -> bool {
+    fn is_restoring(&self) -> bool {
         self.restore.as_ref().is_some_and(|restore| restore.is_restoring())
     }
 
@@ -186,43 +174,8 @@ impl WebServer {
     }
 }
 
-/// Listens on loopback, and returns the port that was chosen.
-pub(super) async fn listen(port: u16) -> Result<(TcpListener, u16), CliError> {
-    let refuse = |error: std::io::Error| {
-        CliError::invalid(format!("cannot listen on 127.0.0.1:{port}: {error}"))
-            .hint("Choose another port with --port, or leave it out to get a free one.")
-    };
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(refuse)?;
-    let port = listener.local_addr().map_err(refuse)?.port();
-    Ok((listener, port))
-}
-
 /// Returns the directory if a command would not find it without a flag.
 fn unless_default(directory: Option<&Path>, variable: &str, default: Option<PathBuf>) -> Option<PathBuf> {
     let default = std::env::var_os(variable).map(PathBuf::from).or(default);
     directory.filter(|directory| Some(*directory) != default.as_deref()).map(Path::to_path_buf)
-}
-
-/// Puts the pages below the secret prefix, and everything behind the security layer.
-pub(super) fn application(gate: Arc<LinkGate>, pages: Router) -> Router {
-    let base = &gate.site.base;
-    common_routes(base).nest(base, pages).layer(middleware::from_fn_with_state(gate.clone(), security::guard))
-}
-
-/// The assets, the start page and the answer to an unknown path.
-pub(super) fn common_routes(base: &str) -> Router {
-    let start = get(|page: PageContext| async move { Redirect::to(&page.start()) });
-    Router::new()
-        .route("/assets/style.css", asset("text/css; charset=utf-8", include_str!("../assets/style.css")))
-        .route("/assets/report.css", asset("text/css; charset=utf-8", include_str!("../assets/report.css")))
-        .route("/assets/app.js", asset("text/javascript; charset=utf-8", include_str!("../assets/app.js")))
-        .route("/assets/editor.js", asset("text/javascript; charset=utf-8", include_str!("../assets/editor.js")))
-        .route("/assets/icon.svg", asset("image/svg+xml", include_str!("../assets/icon.svg")))
-        .route(&format!("{base}/"), start)
-        .fallback(|| async { PageError::not_found("there is no such page") })
-}
-
-/// Serves a file that is embedded in the program.
-pub(super) fn asset<S: Clone + Send + Sync + 'static>(kind: &'static str, text: &'static str) -> MethodRouter<S> {
-    get(move || async move { ([(header::CONTENT_TYPE, kind)], text) })
 }

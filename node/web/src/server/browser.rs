@@ -22,7 +22,8 @@ use node_host::{SystemClock, desktop, os};
 use node_session::{command, error::CliError};
 use tokio::time::Instant;
 
-use crate::{security, server::WebServer};
+use super::WebServer;
+use crate::security;
 
 /// A page that is in view updates itself, so this long without a request means that it is closed or forgotten.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -30,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time at which a signed-in browser last used the server.
 #[derive(Clone, Default)]
-pub(crate) struct LastUse(Arc<Mutex<Option<Instant>>>);
+pub(super) struct LastUse(Arc<Mutex<Option<Instant>>>);
 
 impl LastUse {
     fn get(&self) -> Option<Instant> {
@@ -43,7 +44,7 @@ impl LastUse {
 }
 
 /// The middleware that records each use. A download counts for as long as its bytes flow.
-pub(crate) async fn record_use(State(last_use): State<LastUse>, request: Request, next: Next) -> Response {
+pub(super) async fn record_use(State(last_use): State<LastUse>, request: Request, next: Next) -> Response {
     last_use.record();
     let is_download = request.uri().path().contains("/download");
     let response = next.run(request).await;
