@@ -4,7 +4,7 @@
 
 use control::health::verdict::{HealthGrade, MachineVerdict};
 use node_host::{human, text};
-use node_session::{command, error::CliError, home::sheet::ClusterSheet, session::OperatorSession};
+use node_session::{command, error::CliError, session::OperatorSession, sheet::ClusterSheet};
 use protocol::{
     replicated::IssueKind,
     wire::{ClientStatus, NodeStatus, StorageHealth},

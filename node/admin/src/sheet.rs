@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use node_host::text::safe_path;
 use node_session::{
     error::{CliError, CommandExit},
-    home::sheet::ClusterSheet,
     options::args::HomeArgs,
     session::OperatorSession,
+    sheet::ClusterSheet,
     terminal::{
         json_help,
         output::{CommandOutput, write_secret_file},

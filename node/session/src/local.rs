@@ -11,10 +11,11 @@ use protocol::{
 use serde::de::DeserializeOwned;
 
 use crate::{
-    advice,
+    advice, borrowed,
     error::CliError,
     options::args::DataArgs,
     platform::{AS_ADMIN, SYSTEM_OWNER},
+    session::ClientSession,
 };
 
 /// The agent answers from local state, so a longer wait means that it hangs.
@@ -24,11 +25,18 @@ impl DataArgs {
     /// A link to the machine's agent, if this user has no client of their own and has named no data directory.
     pub fn agent(&self) -> Option<LocalLink> {
         let has_own_client = || self.path().is_ok_and(|directory| directory.join(::env::client_files::KEYS).exists());
-        let uses_agent = self.data_dir.is_none()
-            && crate::keys::borrowed::file().is_none()
-            && !has_own_client()
-            && is_system_enrolled();
+        let uses_agent =
+            self.data_dir.is_none() && borrowed::file().is_none() && !has_own_client() && is_system_enrolled();
         uses_agent.then(|| LocalLink::new(node_host::local::dialer()))
+    }
+
+    /// Opens the client in the data directory. It fails for a user who can only ask the machine's agent.
+    #[env::boxed]
+    pub async fn open(&self) -> Result<ClientSession, CliError> {
+        if self.agent().is_some() {
+            return Err(needs_keys_error());
+        }
+        ClientSession::open(&self.path()?).await
     }
 }
 

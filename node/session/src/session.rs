@@ -1,6 +1,6 @@
 //! Sessions: the machine's `Env`, with the operator or the client that a command acts as.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use actors_client::Client;
 use actors_net::KeepAlivePace;
@@ -10,12 +10,11 @@ use env::Env;
 use node_host::{CacheSettings, client_cache, os};
 use protocol::failure::{Code, Failure};
 
+pub use crate::options::paths::absolute_path;
 use crate::{
-    command,
+    borrowed, command,
     error::CliError,
-    home,
-    home::OperatorHome,
-    keys::borrowed,
+    home::{self, OperatorHome},
     options::args::{DataArgs, HomeArgs},
     platform::{AS_ADMIN, SYSTEM_OWNER},
     real_env::{EnvSettings, RealEnv},
@@ -125,29 +124,6 @@ impl DataArgs {
                     .hint("Give it with --data-dir DIR.")
             }),
         }
-    }
-
-    /// Opens the client in the data directory. It fails for a user who can only ask the machine's agent.
-    #[env::boxed]
-    pub async fn open(&self) -> Result<ClientSession, CliError> {
-        if self.agent().is_some() {
-            return Err(crate::local::needs_keys_error());
-        }
-        ClientSession::open(&self.path()?).await
-    }
-}
-
-/// Makes a path absolute without resolving symbolic links. If it contains `..`, its directory is canonicalized, because
-/// the meaning of `a/..` depends on whether `a` is a link.
-pub fn absolute_path(path: &Path) -> Result<PathBuf, CliError> {
-    let refuse = |error| CliError::file("find", path, &error);
-    let absolute_path = std::path::absolute(path).map_err(refuse)?;
-    if !absolute_path.components().any(|part| part == Component::ParentDir) {
-        return Ok(absolute_path);
-    }
-    match (absolute_path.parent(), absolute_path.file_name()) {
-        (Some(directory), Some(name)) => Ok(directory.canonicalize().map_err(refuse)?.join(name)),
-        _ => absolute_path.canonicalize().map_err(refuse),
     }
 }
 

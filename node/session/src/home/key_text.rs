@@ -29,7 +29,7 @@ const CHECKSUM_CONTEXT: &str = "nuthatch 2026 root key text checksum";
 const CONFIRMATION_CONTEXT: &str = "nuthatch 2026 recovery sheet confirmation";
 
 /// The lines of a key.
-pub(super) fn lines(key: &EncryptedKeyFile) -> Result<String, Failure> {
+pub(crate) fn lines(key: &EncryptedKeyFile) -> Result<String, Failure> {
     let mut bytes = key.to_bytes()?;
     bytes.resize(bytes.len().next_multiple_of(LINE_BYTES), 0);
     let line = |(data, number): (&[u8], usize)| {
@@ -39,13 +39,13 @@ pub(super) fn lines(key: &EncryptedKeyFile) -> Result<String, Failure> {
 }
 
 /// The code that shows that somebody has a sheet of this key and these locations in front of them.
-pub(super) fn confirmation_code(key: &EncryptedKeyFile, locations: &str) -> Result<String, Failure> {
+pub(crate) fn confirmation_code(key: &EncryptedKeyFile, locations: &str) -> Result<String, Failure> {
     let hash = blake3::derive_key(CONFIRMATION_CONTEXT, &[&key.to_bytes()?[..], locations.as_bytes()].concat());
     Ok(in_groups(&encode(&hash[..5])).replace(' ', "-"))
 }
 
 /// A random passphrase of 100 bits, in the letters and groups of the key's lines.
-pub(super) fn new_passphrase(rng: &dyn Rng) -> Passphrase {
+pub(crate) fn new_passphrase(rng: &dyn Rng) -> Passphrase {
     let letters: String = encode(&rng.array::<LINE_BYTES>()).chars().take(PASSPHRASE_CHARS).collect();
     Passphrase::new(&in_groups(&letters).replace(' ', "-"))
 }
@@ -60,7 +60,7 @@ pub(super) fn printed_passphrase(typed: &str) -> Option<Zeroizing<String>> {
 }
 
 /// Removes separators, and corrects the letters that people type for digits.
-pub(super) fn normalize(typed: &str) -> String {
+pub(crate) fn normalize(typed: &str) -> String {
     let correct = |letter: char| match letter.to_ascii_lowercase() {
         'o' => '0',
         'i' | 'l' => '1',

@@ -19,7 +19,6 @@ mod key_file;
 pub mod key_text;
 mod root;
 mod service_key;
-pub mod sheet;
 
 use std::{
     io,
@@ -45,12 +44,12 @@ use crate::{command, error::CliError};
 pub use self::key_file::{EncryptedKeyFile, KeyKind};
 
 const ADMIN_FILE: &str = "admin.json";
-const CLUSTER_FILE: &str = "cluster.json";
+pub(crate) const CLUSTER_FILE: &str = "cluster.json";
 const FILE_VERSION: u32 = 2;
 
 /// The operator's directory.
 pub struct OperatorHome {
-    disk: std::sync::Arc<dyn Disk>,
+    pub(crate) disk: std::sync::Arc<dyn Disk>,
 }
 
 /// The content of `cluster.json`.
@@ -265,7 +264,7 @@ impl OperatorHome {
         self.disk.replace(name, &text).map_err(|error| self.io_failure("write", &error))
     }
 
-    fn io_failure(&self, verb: &str, error: &io::Error) -> Failure {
+    pub(crate) fn io_failure(&self, verb: &str, error: &io::Error) -> Failure {
         Failure::internal(format!("cannot {verb} the operator's directory {}: {error}", self.location()))
     }
 

@@ -5,9 +5,12 @@ use node_host::passphrase::Passphrase;
 use protocol::{crypto::sign::Signer, failure::Failure, ids::PublicKey};
 
 use super::{EncryptedKeyFile, KeyKind, OperatorHome};
+use crate::error::CliError;
 
-pub(super) const ROOT_FILE: &str = "root.json";
+const ROOT_FILE: &str = "root.json";
 const NEXT_ROOT_FILE: &str = "root-next.json";
+/// The empty file in the operator's directory which says that a household's first sheet exists.
+const HOUSEHOLD_FILE: &str = "sheet-household";
 
 impl OperatorHome {
     /// Creates and encrypts the root key, or decrypts the one that an interrupted attempt left.
@@ -92,9 +95,27 @@ impl OperatorHome {
         if let Some(next) = self.read_json::<EncryptedKeyFile>(NEXT_ROOT_FILE)? {
             self.put_root_key(&next)?;
             // A household's first sheet has the passphrase of the former key.
-            self.disk.remove(super::sheet::HOUSEHOLD_FILE).map_err(|error| self.io_failure("write", &error))?;
+            self.disk.remove(HOUSEHOLD_FILE).map_err(|error| self.io_failure("write", &error))?;
         }
         self.disk.remove(NEXT_ROOT_FILE).map_err(|error| self.io_failure("write", &error))
+    }
+
+    /// Whether a first sheet has the root key's passphrase and the recovery key.
+    pub fn is_household(&self) -> bool {
+        self.disk.exists(HOUSEHOLD_FILE).unwrap_or(false)
+    }
+
+    /// Records that such a sheet exists.
+    pub fn mark_household(&self) -> Result<(), CliError> {
+        Ok(self.disk.replace(HOUSEHOLD_FILE, b"").map_err(|error| self.io_failure("write", &error))?)
+    }
+
+    /// Removes what `HouseholdKeys::save` has stored. Call it only if no cluster was created with that root key.
+    pub fn discard_household_keys(&self) -> Result<(), CliError> {
+        for name in [HOUSEHOLD_FILE, ROOT_FILE] {
+            self.disk.remove(name).map_err(|error| self.io_failure("write", &error))?;
+        }
+        Ok(())
     }
 }
 
@@ -106,7 +127,6 @@ mod tests {
     use node_host::MemoryDir;
 
     use super::*;
-    use crate::home::sheet::HOUSEHOLD_FILE;
 
     /// A key file that only names its public key, so that no key has to be derived.
     fn key_file(number: u8) -> EncryptedKeyFile {

@@ -1,6 +1,5 @@
 //! Keys as commands handle them: recovery kits, the root key, custody and clones.
 
-pub(crate) mod borrowed;
 pub mod clones;
 pub mod custody;
 pub mod kit;

@@ -1,8 +1,8 @@
-//! Converts the paths that users type into the form that snapshots store.
+//! Converts the paths that users type into absolute ones, and into the form that snapshots store.
 
 use std::{
     ffi::OsString,
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
 };
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
@@ -10,7 +10,7 @@ use node_host::{os, text::safe_path};
 use protocol::path::{StoredPath, StoredPathBuf, from_host, from_typed, is_windows, to_host};
 
 use super::windows_shells;
-use crate::{error::CliError, session::absolute_path, storage::location::expand_home};
+use crate::error::CliError;
 
 /// The parser of a path in a snapshot. It accepts `C:\Users` on every system.
 pub fn parser() -> impl TypedValueParser<Value = StoredPathBuf> {
@@ -80,6 +80,28 @@ pub fn host_path(typed: &Path) -> Result<PathBuf, CliError> {
     }
     // To Windows, `D:` is the last working directory on that drive, and its shells do not expand `~`.
     absolute_path(&if names_drive { to_host(&stored) } else { expand_home(typed.into()) })
+}
+
+/// Makes a path absolute without resolving symbolic links. If it contains `..`, its directory is canonicalized, because
+/// the meaning of `a/..` depends on whether `a` is a link.
+pub fn absolute_path(path: &Path) -> Result<PathBuf, CliError> {
+    let refuse = |error| CliError::file("find", path, &error);
+    let absolute_path = std::path::absolute(path).map_err(refuse)?;
+    if !absolute_path.components().any(|part| part == Component::ParentDir) {
+        return Ok(absolute_path);
+    }
+    match (absolute_path.parent(), absolute_path.file_name()) {
+        (Some(directory), Some(name)) => Ok(directory.canonicalize().map_err(refuse)?.join(name)),
+        _ => absolute_path.canonicalize().map_err(refuse),
+    }
+}
+
+/// Expands a leading `~`, which no shell does in an answer at a prompt or after `=`.
+pub fn expand_home(path: PathBuf) -> PathBuf {
+    match (path.strip_prefix("~"), os::home_dir()) {
+        (Ok(rest), Some(home)) => home.join(rest),
+        _ => path,
+    }
 }
 
 #[cfg(test)]

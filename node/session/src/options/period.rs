@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use control::units::parse_duration;
 use jiff::{
     Timestamp, ToSpan as _,
     civil::{Date, DateTime, Time},
     tz::TimeZone,
 };
 use protocol::time::UnixMillis;
-
-use crate::settings::units::parse_duration;
 
 /// A time as a user writes it. It stands for its whole last unit, so that a time that was copied from a list includes
 /// the snapshot beside it.

@@ -18,8 +18,10 @@ pub use self::{
     login::{RemoteLogin, SavedLogin},
     mount::{MountSupervisor, RemoteMount},
 };
-use crate::{error::CliError, storage::recovery::COPY_SUBDIRECTORY};
+use crate::error::CliError;
 
+/// A copy's directory on its disk or remote.
+pub const COPY_SUBDIRECTORY: &str = "nuthatch-copy";
 const COMPARE_HINT: &str = "Compare the address with the recovery sheet or the kit.";
 
 /// A remote that this machine has a login for.

@@ -15,6 +15,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::cause::CauseText;
+use crate::terminal::progress::share_text;
 
 /// A backup that is running.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -69,13 +70,6 @@ impl From<RunningRestore> for RestoringJson {
 
 fn seconds_left(completion: Option<ProgressEstimate>) -> Option<u64> {
     Some(completion?.ms_left? / 1000)
-}
-
-/// `42% of about 310 GB, about 5 hours left`.
-pub fn share_text(completion: ProgressEstimate) -> String {
-    let ProgressEstimate { percent, bytes_expected, ms_left } = completion;
-    let left = ms_left.map(|ms| format!(", about {} left", human::rough_duration(ms))).unwrap_or_default();
-    format!("{percent}% of about {}{left}", human::bytes(bytes_expected))
 }
 
 /// Describes progress as a share of the total, or as the files and bytes so far while the total is unknown.

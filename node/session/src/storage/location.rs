@@ -1,8 +1,5 @@
 //! Conversion of a storage's address and its options into a record and a credential.
 
-use std::path::PathBuf;
-
-use node_host::os;
 use node_s3::{
     client as s3,
     client::{NewKey, S3Storages, StorageAddress},
@@ -14,6 +11,7 @@ use super::{
     probe::error_at,
     read_ca_certificates, read_credential,
 };
+pub use crate::options::paths::expand_home;
 use crate::{
     command,
     error::{CliError, ErrorCode},
@@ -32,14 +30,6 @@ pub fn parse(address: &str) -> Result<StorageAddress, CliError> {
         StorageAddress::Directory(path) => StorageAddress::Directory(expand_home(path)),
         bucket => bucket,
     })
-}
-
-/// Expands a leading `~`, which no shell does in an answer at a prompt or after `=`.
-pub fn expand_home(path: PathBuf) -> PathBuf {
-    match (path.strip_prefix("~"), os::home_dir()) {
-        (Ok(rest), Some(home)) => home.join(rest),
-        _ => path,
-    }
 }
 
 /// Builds the record of the bucket at `address`, without a repository id and without a request. A directory is refused.

@@ -3,6 +3,7 @@
 use node_host::text::{OPTION_BREAK, escape_controls, shell_word};
 use protocol::record::{Location, Storage, StorageFlag};
 
+pub use crate::remote::COPY_SUBDIRECTORY;
 use crate::remote::RemoteAddress;
 
 /// The bucket and the prefix in a directory that `setup` or `storage copy add` serves.
@@ -12,8 +13,6 @@ pub const BUILT_IN_PREFIX: &str = "repository";
 
 /// The directory or prefix that `setup` stores in.
 pub const SETUP_SUBDIRECTORY: &str = "nuthatch";
-/// A copy's directory on its disk or remote.
-pub const COPY_SUBDIRECTORY: &str = "nuthatch-copy";
 
 /// Whether a location looks like a built-in storage: it has that storage's bucket and prefix, and its own CA.
 pub fn is_built_in(storage: &Storage) -> bool {

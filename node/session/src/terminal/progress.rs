@@ -18,7 +18,7 @@ use super::{
     output::{CommandOutput, print_stderr},
     signals::StopSignals,
 };
-use crate::{error::CliError, render::activity};
+use crate::error::CliError;
 
 /// The interval at which the progress bar is redrawn.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(120);
@@ -122,7 +122,7 @@ impl ProgressView {
         let ProgressLabel { verb, transfer_verb: moved, bytes_total } = self.label;
         let completion = ProgressEstimate::new(bytes_done, bytes_total.or(progress.bytes_expected()), rate);
         // The share comes first, because a narrow terminal cuts the line.
-        let share = completion.map(|completion| format!("{}; ", activity::share_text(completion))).unwrap_or_default();
+        let share = completion.map(|completion| format!("{}; ", share_text(completion))).unwrap_or_default();
         let mut text = format!(
             "{verb}: {share}{}, {}, {}, {moved} {}",
             human::counted(progress.files.get(), "file"),
@@ -171,4 +171,11 @@ impl Drop for ProgressView {
             bar.finish_and_clear();
         }
     }
+}
+
+/// `42% of about 310 GB, about 5 hours left`.
+pub fn share_text(completion: ProgressEstimate) -> String {
+    let ProgressEstimate { percent, bytes_expected, ms_left } = completion;
+    let left = ms_left.map(|ms| format!(", about {} left", human::rough_duration(ms))).unwrap_or_default();
+    format!("{percent}% of about {}{left}", human::bytes(bytes_expected))
 }

@@ -8,12 +8,7 @@ use std::{
 
 use env::Disk as _;
 use node_host::{DataDir, passphrase::Passphrase};
-use node_session::{
-    command,
-    error::CliError,
-    home::{OperatorHome, sheet::ClusterSheet},
-    session::OperatorSession,
-};
+use node_session::{command, error::CliError, home::OperatorHome, session::OperatorSession, sheet::ClusterSheet};
 use protocol::{
     crypto::sign::Signer,
     ids::PublicKey,

@@ -8,11 +8,11 @@ use node_session::remote::SavedLogin;
 use node_session::{
     command,
     error::{CliError, ErrorCode},
-    home::sheet::ClusterSheet,
     options::{args::HomeArgs, value_parsers::label},
     remote::LoginOptions,
     session::OperatorSession,
     settings::is_host,
+    sheet::ClusterSheet,
     storage::{
         args::{BucketArgs, ProvisionArgs, UseRoleArgs},
         find_or_only,

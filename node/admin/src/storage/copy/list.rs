@@ -7,9 +7,9 @@ use node_host::{human, text::escape_controls};
 use node_session::{
     command,
     error::CliError,
-    home::sheet::ClusterSheet,
     options::args::HomeArgs,
     session::OperatorSession,
+    sheet::ClusterSheet,
     terminal::{json_help, output::CommandOutput},
 };
 use protocol::{

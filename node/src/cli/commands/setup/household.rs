@@ -11,11 +11,9 @@ use std::{
 use node_host::{DataDir, passphrase::Passphrase, text::escape_controls};
 use node_session::{
     error::CliError,
-    home::{
-        OperatorHome,
-        sheet::{HouseholdKeys, SheetServer},
-    },
+    home::OperatorHome,
     session::absolute_path,
+    sheet::{HouseholdKeys, SheetServer},
     storage::location::expand_home,
     terminal::{input, output::CommandOutput},
 };

@@ -6,7 +6,7 @@ use actors_operator::ClusterSurvey;
 use axum::http::StatusCode;
 use control::cluster_health::{ClusterIssue, ClusterIssues};
 use node_admin::{cluster::status, storage::check_roster_needs_no_trash};
-use node_session::home::sheet::ClusterSheet;
+use node_session::sheet::ClusterSheet;
 use protocol::{
     ids::RepositoryId,
     record::Storage,

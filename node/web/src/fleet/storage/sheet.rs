@@ -10,7 +10,7 @@ use axum::{
     extract::{Path, State},
     response::{IntoResponse as _, Response},
 };
-use node_session::{command, error::CliError, home::sheet::ClusterSheet};
+use node_session::{command, error::CliError, sheet::ClusterSheet};
 use serde::Deserialize;
 
 use crate::{

@@ -4,8 +4,13 @@
 
 use std::path::Path;
 
-use super::{ClusterSheet, LOCATIONS_FILE, OperatorHome, lacks_a_line, location_lines};
-use crate::{error::CliError, home::CLUSTER_FILE, session::OperatorSession, storage::storages};
+use super::{ClusterSheet, LOCATIONS_FILE, lacks_a_line, location_lines};
+use crate::{
+    error::CliError,
+    home::{CLUSTER_FILE, OperatorHome},
+    session::OperatorSession,
+    storage::storages,
+};
 
 /// The file in the service's directory: the public root key and the locations on the confirmed sheet, one on each line.
 const PRINTED_FILE: &str = "sheet-printed";

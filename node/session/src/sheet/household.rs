@@ -10,10 +10,10 @@ use node_host::{DataDir, OsRandom, SystemClock, human, passphrase::Passphrase, t
 use protocol::{kit_words, record::Storage};
 use zeroize::Zeroizing;
 
-use super::{ClusterSheet, OperatorHome, SheetPart, key_text};
+use super::{ClusterSheet, SheetPart};
 use crate::{
     error::CliError,
-    home::{EncryptedKeyFile, KeyKind},
+    home::{EncryptedKeyFile, KeyKind, OperatorHome, key_text},
     keys::kit::{self, RecoveryKey},
     storage::recovery,
     terminal::{
@@ -22,8 +22,6 @@ use crate::{
     },
 };
 
-/// The empty file in the operator's directory which says that a first sheet exists.
-pub(in crate::home) const HOUSEHOLD_FILE: &str = "sheet-household";
 /// The start of the command that rebuilds a household's server with its page.
 pub(super) const REBUILD_COMMAND: &str = "sudo nuthatch setup --root-key - --web household";
 /// The first paragraph of every later sheet.
@@ -174,26 +172,6 @@ impl HouseholdKeys {
         parts.push(SheetPart::Blank("Copies, with their addresses and logins:"));
         let now = human::time(SystemClock::new().now());
         Ok(ClusterSheet { title: format!("Recovery sheet of {:?}, as of {now}", server.name), parts })
-    }
-}
-
-impl OperatorHome {
-    /// Whether a first sheet has the root key's passphrase and the recovery key.
-    pub fn is_household(&self) -> bool {
-        self.disk.exists(HOUSEHOLD_FILE).unwrap_or(false)
-    }
-
-    /// Records that such a sheet exists.
-    pub fn mark_household(&self) -> Result<(), CliError> {
-        Ok(self.disk.replace(HOUSEHOLD_FILE, b"").map_err(|error| self.io_failure("write", &error))?)
-    }
-
-    /// Removes what [`HouseholdKeys::save`] has stored. Call it only if no cluster was created with that root key.
-    pub fn discard_household_keys(&self) -> Result<(), CliError> {
-        for name in [HOUSEHOLD_FILE, crate::home::root::ROOT_FILE] {
-            self.disk.remove(name).map_err(|error| self.io_failure("write", &error))?;
-        }
-        Ok(())
     }
 }
 

@@ -17,12 +17,11 @@ use protocol::{
 use qrcode::{EcLevel, QrCode, render::svg};
 use quick_xml::escape::escape;
 
-pub(super) use self::household::HOUSEHOLD_FILE;
 pub use self::household::{HouseholdKeys, SheetServer};
-use super::{OperatorHome, key_text};
 use crate::{
     command,
     error::CliError,
+    home::{OperatorHome, key_text},
     session::OperatorSession,
     storage::{recovery, storages},
 };
