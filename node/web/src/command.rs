@@ -7,7 +7,7 @@ use node_host::text::{escape_controls, path_word, shell_word};
 use protocol::path::{OsStr, OsStrExt as _};
 
 /// A command line with a button to copy it. Templates insert it with `|safe`; it escapes its own text.
-#[derive(Debug, Clone, Template)]
+#[derive(Debug, Clone, Default, Template)]
 #[template(path = "command.html")]
 pub(super) struct CommandLine {
     command: String,
@@ -23,15 +23,7 @@ pub(super) struct CommandLine {
 impl CommandLine {
     /// Starts a command line with its subcommands, such as `order backup`.
     pub(super) fn new(command: &str) -> Self {
-        let command = format!("nuthatch {command}");
-        Self {
-            command,
-            arguments: Vec::new(),
-            options: Vec::new(),
-            location: Vec::new(),
-            needs_separator: false,
-            earlier: String::new(),
-        }
+        Self { command: format!("nuthatch {command}"), ..Self::default() }
     }
 
     pub(super) fn with_sudo(mut self, needs_sudo: bool) -> Self {

@@ -57,7 +57,7 @@ pub(super) fn new_secret() -> String {
 }
 
 /// Secrets are compared by their hashes, whose equality takes constant time.
-fn digest(secret: &str) -> blake3::Hash {
+pub(super) fn digest(secret: &str) -> blake3::Hash {
     blake3::hash(secret.as_bytes())
 }
 

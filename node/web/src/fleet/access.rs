@@ -45,7 +45,8 @@ impl FleetState {
             self.has_admin_key.store(self.stored_admin_key().is_some_and(is_admin), Relaxed);
         }
         if is_admin(operator.key()) {
-            if self.is_service && !self.is_unlocked {
+            let is_unlocked = self.locked_fleet.is_some();
+            if self.is_service && !is_unlocked {
                 return Err(CliError::denied("the web service refuses to work with an admin's key").hint(format!(
                     "Give it a key of its own: run {} with an empty directory.",
                     command!("nuthatch web init")

@@ -61,8 +61,6 @@ pub(super) struct FleetState {
     is_service: bool,
     /// Whether the service is a household's.
     pub(super) is_household: bool,
-    /// Whether this is a service's connection with its admin key.
-    is_unlocked: bool,
     /// The service's connection with its other key, if this is the one with the admin key.
     locked_fleet: Option<Arc<FleetState>>,
     /// Whether the last known keyset has the admin key in the service's directory.
@@ -86,7 +84,6 @@ impl FleetState {
             copy_tasks: Default::default(),
             is_service: false,
             is_household: false,
-            is_unlocked: false,
             locked_fleet: None,
             has_admin_key: Arc::default(),
             health_cache: Default::default(),
@@ -118,7 +115,6 @@ impl FleetState {
         Ok(Self {
             is_service: true,
             is_household: self.is_household,
-            is_unlocked: true,
             locked_fleet: Some(self.clone()),
             copy_tasks: self.copy_tasks.clone(),
             has_admin_key: self.has_admin_key.clone(),

@@ -116,7 +116,7 @@ pub(crate) async fn open_until_idle(server: &WebServer) -> Result<(), CliError> 
 
     while !is_idle() {
         // The server must not end while a restore runs, even if its page is closed.
-        if server.is_restoring() {
+        if server.restore.as_ref().is_some_and(|restore| restore.is_restoring()) {
             server.last_use.record();
         }
         clock.sleep(POLL_INTERVAL).await;

@@ -67,9 +67,7 @@ impl WebServer {
             restore = Some(Arc::new(restore::RestorePagesState::open(data_dir).await?));
         }
         let site = SiteConfig {
-            base: format!("/{}", security::new_secret()),
             cluster: fleet.as_ref().map(|fleet| fleet.cluster_name.clone()),
-            has_restore: restore.is_some(),
             own_client: restore.as_ref().and_then(|restore| restore.client),
             home: unless_default(options.home.as_deref(), "NUTHATCH_HOME", home::default_path()),
             data_dir: unless_default(
@@ -91,8 +89,6 @@ impl WebServer {
     ) -> Result<Self, CliError> {
         let (listener, port) = listen(port).await?;
         let site = SiteConfig {
-            base: format!("/{}", security::new_secret()),
-            has_restore: true,
             data_dir: unless_default(data.data_dir.as_deref(), "NUTHATCH_DATA_DIR", None),
             kit_options: kit.options(),
             ..SiteConfig::default()
@@ -108,12 +104,7 @@ impl WebServer {
             Some(link) => Some(Arc::new(restore::RestorePagesState::of_agent(link).await?)),
             None => None,
         };
-        let site = SiteConfig {
-            base: format!("/{}", security::new_secret()),
-            has_my_backups: true,
-            has_restore: restore.is_some(),
-            ..SiteConfig::default()
-        };
+        let site = SiteConfig { has_my_backups: true, ..SiteConfig::default() };
         Ok(Self::serve(listener, port, site, None, restore))
     }
 
@@ -136,6 +127,7 @@ impl WebServer {
         }
         let last_use = LastUse::default();
         let pages = pages.layer(middleware::from_fn_with_state(last_use.clone(), browser::record_use));
+        let site = SiteConfig { base: format!("/{}", security::new_secret()), has_restore: restore.is_some(), ..site };
         let gate = Arc::new(LinkGate::new(site));
         let tasks = loopback::serve(listener, gate.clone(), pages);
         Self { gate, port, fleet, restore, last_use, tasks }
@@ -154,10 +146,6 @@ impl WebServer {
     /// Whether the server has the fleet pages, and whether it has the restore pages.
     pub fn sections(&self) -> (bool, bool) {
         (self.fleet.is_some(), self.restore.is_some())
-    }
-
-    fn is_restoring(&self) -> bool {
-        self.restore.as_ref().is_some_and(|restore| restore.is_restoring())
     }
 
     /// Ends all sessions, stops listening and closes the connections to the cluster.

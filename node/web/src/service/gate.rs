@@ -76,9 +76,8 @@ fn login_form(status: StatusCode, next: &str, error: &str) -> Result<Response, P
 
 /// Creates the `SiteConfig` for one of the service's keys. Each key needs its own, because a site remembers the key's role.
 pub(super) fn site_of(fleet: &FleetState) -> SiteConfig {
-    let cluster = Some(fleet.cluster_name.clone());
     SiteConfig {
-        cluster,
+        cluster: Some(fleet.cluster_name.clone()),
         is_service: true,
         is_household: fleet.is_household,
         needs_sudo: fleet.home == std::path::Path::new(super::SYSTEM_DIRECTORY),

@@ -27,7 +27,8 @@ use super::gate::site_of;
 use crate::{
     fleet::{self, FleetState},
     page::BrowserSession,
-    restore, security,
+    restore,
+    security::{self, digest},
 };
 
 /// The time from a person's last request to the lock.
@@ -128,10 +129,6 @@ pub(super) struct UnlockedKeys {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn digest(secret: &str) -> blake3::Hash {
-    blake3::hash(secret.as_bytes())
 }
 
 impl UnlockedKeys {

@@ -150,12 +150,11 @@ struct PlanView {
     obstacle: Option<PruneObstacle>,
 }
 
-/// Returns the storage that a query names, or else the first one, and whether it is the only one.
-async fn find_storage(fleet: &FleetState, query: &StorageQuery) -> Result<(StoragePruning, bool), PageError> {
+/// Returns the storage with this repository id, or the first one if the id is empty, and whether it is the only one.
+pub(super) async fn find_storage(fleet: &FleetState, wanted: &str) -> Result<(StoragePruning, bool), PageError> {
     let storages = with_page_timeout(fleet.session.operator.pruning_status()).await?.storages;
     let is_only = storages.len() == 1;
-    let is_wanted =
-        |storage: &StoragePruning| query.storage.is_empty() || storage.repository.to_string() == query.storage;
+    let is_wanted = |storage: &StoragePruning| wanted.is_empty() || storage.repository.to_string() == wanted;
     let storage =
         storages.into_iter().find(is_wanted).ok_or_else(|| PageError::not_found("there is no such storage"))?;
     Ok((storage, is_only))
@@ -210,7 +209,7 @@ pub(crate) async fn show(
     page: PageContext,
     Query(query): Query<StorageQuery>,
 ) -> Result<Response, PageError> {
-    let (storage, is_only) = find_storage(&fleet, &query).await?;
+    let (storage, is_only) = find_storage(&fleet, &query.storage).await?;
     let cluster = fleet.health().await;
     let health = cluster.as_ref().and_then(|cluster| cluster.storage(storage.repository));
     let href = format!("{}{}", page.base, path(Some(storage.repository)));
@@ -269,7 +268,7 @@ pub(crate) async fn submit(
 ) -> Result<Response, PageError> {
     fleet.require_admin("measure or prune a storage", "storage prune").await?;
     let operator = &fleet.session.operator;
-    let (storage, _) = find_storage(&fleet, &query).await?;
+    let (storage, _) = find_storage(&fleet, &query.storage).await?;
     let repository = storage.repository;
     let own_path = path(Some(repository));
     if form.action == FreeingAction::Measure {

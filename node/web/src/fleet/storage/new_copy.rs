@@ -40,8 +40,8 @@ use crate::{
     error::PageError,
     fleet::{
         FleetState, SharedFleet,
+        storage::freeing::find_storage,
         widgets::{IssueView, safe_text, with_query},
-        with_page_timeout,
     },
     page::{ActionNotice, MessageHtml, PageContext, render},
 };
@@ -154,12 +154,9 @@ impl NewCopyForm {
 
 impl NewCopyPage {
     async fn load(fleet: &FleetState, page: PageContext, mut form: NewCopyForm) -> Result<Self, PageError> {
-        let storages = with_page_timeout(fleet.session.operator.pruning_status()).await?.storages;
-        let storage =
-            storages.iter().find(|storage| form.storage.is_empty() || storage.repository.to_string() == form.storage);
-        let storage = storage.ok_or_else(|| PageError::not_found("there is no such storage"))?;
+        let (storage, is_only) = find_storage(fleet, &form.storage).await?;
         form.storage = storage.repository.to_string();
-        let storage_option = (storages.len() > 1).then(|| storage.name.clone());
+        let storage_option = (!is_only).then(|| storage.name.clone());
         Ok(Self { page, form, storage_name: safe_text(&storage.name), storage_option, command: None, error: None })
     }
 
