@@ -14,7 +14,7 @@ use protocol::{
     failure::Failure,
     record::{Location, Storage},
 };
-use qrcode::{EcLevel, QrCode, render::svg};
+use qrcode::EcLevel;
 use quick_xml::escape::escape;
 
 pub use self::household::{HouseholdKeys, SheetServer};
@@ -22,6 +22,7 @@ use crate::{
     command,
     error::CliError,
     home::{OperatorHome, key_text},
+    keys::kit::qr_code,
     session::OperatorSession,
     storage::{recovery, storages},
 };
@@ -161,7 +162,7 @@ impl ClusterSheet {
                 SheetPart::Heading(text) => format!("<h2>{}</h2>\n", escape(text)),
                 SheetPart::Paragraph(text) => format!("<p>{}</p>\n", escape(text)),
                 SheetPart::Verbatim(text) => format!("<pre>{}</pre>\n", escape(text.trim_end())),
-                SheetPart::Key(lines) => format!("{}\n<pre>\n{lines}</pre>\n", qr_code(lines)?),
+                SheetPart::Key(lines) => format!("{}\n<pre>\n{lines}</pre>\n", qr_code(lines, EcLevel::M)?),
                 SheetPart::Blank(label) => format!("<div class=\"blank\">{label}</div>\n"),
             };
         }
@@ -198,14 +199,6 @@ fn location_parts(rebuild: &str, storage: &Storage, location: &Location) -> [She
         SheetPart::Verbatim(recovery::command(&start, "--from", &location.storage)),
         SheetPart::Blank("The credential is kept at:"),
     ]
-}
-
-/// A QR code as an SVG element.
-fn qr_code(text: &str) -> Result<String, CliError> {
-    let code = QrCode::with_error_correction_level(text.as_bytes(), EcLevel::M);
-    let code = code.map_err(|error| CliError::internal(format!("cannot create the QR code: {error}")))?;
-    let drawn = code.render::<svg::Color<'_>>().build();
-    Ok(drawn.split_once("?>").map_or(drawn.as_str(), |(_, image)| image).to_owned())
 }
 
 /// One line for each location, in sorted order. A sheet is current while it has all of them.

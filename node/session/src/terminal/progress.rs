@@ -144,9 +144,7 @@ impl ProgressView {
             None => print_stderr(&text),
         }
     }
-}
 
-impl ProgressView {
     /// Says what the run waits for, to a person who can stop it.
     fn show_waiting(&self, what: &str, now: Duration) {
         let what = text::escape_controls(what);

@@ -12,6 +12,7 @@ use actors_client::{Client, ClientProfile, identity::kit};
 use node_host::human;
 use protocol::kit_words::KitWords;
 
+pub(crate) use self::page::qr_code;
 pub use self::{
     binding::{PreparedRecoveryKey, prepared_recovery_key, set_escrow_key, set_recovery_key},
     input::{is_stdin_on_disk_of, prompt_for_words_or_skip, read, read_for_token, read_openers, read_recovery_key},

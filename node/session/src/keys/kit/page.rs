@@ -89,10 +89,14 @@ orchestrators get new addresses.</p>
 pub(super) fn words_html(kit: &KitWords) -> Result<String, CliError> {
     let words: String = kit.words().iter().map(|word| format!("<li>{word}</li>\n")).collect();
     let text = Zeroizing::new(kit.words().join(" "));
-    let code = QrCode::with_error_correction_level(text.as_bytes(), EcLevel::Q);
+    let code = qr_code(&text, EcLevel::Q)?;
+    Ok(format!("{code}\n<ol>\n{words}</ol>\n"))
+}
+
+/// A QR code as an SVG element.
+pub(crate) fn qr_code(text: &str, level: EcLevel) -> Result<String, CliError> {
+    let code = QrCode::with_error_correction_level(text.as_bytes(), level);
     let code = code.map_err(|error| CliError::internal(format!("cannot create the QR code: {error}")))?;
     let drawn = code.render::<svg::Color<'_>>().build();
-    // It stands in a page, and not in a file of its own.
-    let code = drawn.split_once("?>").map_or(drawn.as_str(), |(_, image)| image);
-    Ok(format!("{code}\n<ol>\n{words}</ol>\n"))
+    Ok(drawn.split_once("?>").map_or(drawn.as_str(), |(_, image)| image).to_owned())
 }
