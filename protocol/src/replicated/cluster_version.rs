@@ -23,7 +23,8 @@
 //!   and a policy can exclude a pattern from the job `main` alone. An order to pause is kept until the pause is over.
 //!   The audit trail has shares and changes of escrow, and an admin can end a share.
 //! - Level 12: an admin's statement can list purged snapshots again. The ledger keeps an escrow box of each algorithm.
-//!   The audit trail names the person for whom a key has signed.
+//!   The audit trail names the person for whom a key has signed. A suspect pack that a reindex has skipped is indexed
+//!   when it returns.
 
 use std::fmt;
 
@@ -85,6 +86,8 @@ pub const BUCKET_ROLES: u8 = 12;
 pub const PERSON_CLAIMS: u8 = 12;
 /// The level from which orchestrators count a split chunk as one when they measure a snapshot.
 pub const SPLIT_CHUNKS: u8 = 12;
+/// The level from which the return of a suspect pack that a reindex may have skipped requests another reindex.
+pub const RETURNED_PACKS: u8 = 12;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

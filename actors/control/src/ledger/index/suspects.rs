@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     failure::Failure,
-    ids::{ClientId, DomainId, RepositoryId},
+    ids::{ClientId, DomainId, LeaseId, RepositoryId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::Suspect,
+    replicated::{Suspect, cluster_version},
 };
 
 use super::suspect_set::SuspectEntry;
@@ -45,6 +45,13 @@ impl DedupState {
             )));
         }
         Ok(())
+    }
+
+    /// Asks for the index to be rebuilt from the packs. A reindex in flight may have read them already, and ends the
+    /// request that it began with, so the new request gets another id.
+    fn renew_reindex_request(&mut self, first_id: LeaseId) {
+        let request = &mut self.pruning.core.reindex_request;
+        *request = Some(request.map_or(first_id, |open| LeaseId { index: open.index.wrapping_add(1), ..open }));
     }
 }
 
@@ -93,6 +100,7 @@ impl Ledger {
         for scope in affected_scopes {
             self.requeue_segments(repository, domain, &scope);
         }
+        self.mark_packs_unindexed(repository, domain);
         Ok(epoch)
     }
 
@@ -103,12 +111,15 @@ impl Ledger {
         domain: &DomainId,
         objects: &[ObjectKey],
     ) {
+        let renews_requests = self.cluster_version() >= cluster_version::RETURNED_PACKS;
         let Some(dedup) = self.dedup_states.get_mut(&(*repository, *domain)) else { return };
+        let reindexes_packs = renews_requests && dedup.pruning.has_ever_run();
         for key in objects {
             let Some(entry) = dedup.suspects.remove(key) else { continue };
             probe::sometimes("a suspect object is in use again");
             // It may hold chunks or rows that the published index lacks.
             match (entry.unindexed_owner, key.prefix) {
+                (Some(_), ObjectPrefix::Pack(_)) if reindexes_packs => dedup.renew_reindex_request(key.name.lease),
                 (Some(client), ObjectPrefix::Pack(_)) => _ = dedup.leases_to_reindex.insert((client, key.name.lease)),
                 // Its packs may have been deleted since, so those that are left are indexed instead.
                 (Some(client), _) if dedup.pruning.has_ever_run() => {
@@ -120,13 +131,41 @@ impl Ledger {
                 (None, ObjectPrefix::Index(_))
                     if dedup.pruning.has_ever_run() && !dedup.published.contains_key(&key.name) =>
                 {
-                    dedup.pruning.core.reindex_request = Some(key.name.lease);
+                    if renews_requests {
+                        dedup.renew_reindex_request(key.name.lease);
+                    } else {
+                        dedup.pruning.core.reindex_request = Some(key.name.lease);
+                    }
                 }
                 (Some(client), _) => _ = dedup.unpublished.insert((client, key.name)),
                 (None, _) => {}
             }
         }
+        self.mark_packs_unindexed(repository, domain);
         self.recheck_incomplete(repository, domain);
+    }
+
+    /// Notes that the index of a pruned domain may lack the suspect packs, because a reindex skips those that it cannot
+    /// read. Only these packs cause another reindex when they return, since that reads every pack of the domain.
+    fn mark_packs_unindexed(&mut self, repository: &RepositoryId, domain: &DomainId) {
+        if self.cluster_version() < cluster_version::RETURNED_PACKS {
+            return;
+        }
+        let Some(dedup) = self.dedup_states.get_mut(&(*repository, *domain)) else { return };
+        let has_suspect_segment = dedup.suspects.segments().next().is_some();
+        let may_lack_rows = dedup.needs_reindex() || (dedup.pruning.has_ever_run() && has_suspect_segment);
+        if !may_lack_rows {
+            return;
+        }
+
+        // A reindex publishes for the whole domain, so any member can stand for the owner.
+        let member = self.clients.iter().find(|(_, client)| client.enrollment.domain == *domain).map(|(id, _)| *id);
+        let unmarked = dedup.suspects.all().filter(|entry| entry.unindexed_owner.is_none());
+        let packs: Vec<SuspectEntry> =
+            unmarked.filter(|entry| matches!(entry.suspect.key.prefix, ObjectPrefix::Pack(_))).copied().collect();
+        for pack in packs {
+            dedup.suspects.insert(SuspectEntry { unindexed_owner: member, ..pack });
+        }
     }
 
     /// Queues all client segments of a scope for publication again after a published segment became suspect, because

@@ -5,10 +5,12 @@ use protocol::{
     failure::Code,
     ids::{LeaseId, NodeId, SnapshotId},
     limits,
+    names::ObjectName,
     record::{Payload, Person, Role, SignedRecord},
     replicated::{
         Applied, Command, Disposition, DispositionAction, DispositionStatement, Expiry, Forgotten, ForgottenBy,
-        NewSegment, Outcome, PruneAction, PruneOptions, PruneStatement, PruneStep, Publication,
+        NewSegment, Outcome, PruneAction, PruneOptions, PruneStatement, PruneStep, Publication, Suspect,
+        cluster_version,
     },
     time::UnixMillis,
 };
@@ -405,19 +407,64 @@ fn a_backup_that_slept_through_a_fence_cannot_continue() {
     back_up(&mut ledger, 1);
 }
 
-#[test]
-fn a_segment_that_returns_after_the_index_was_rebuilt_has_it_rebuilt_again() {
-    let (mut ledger, _) = with_snapshots();
+/// Begins a prune, and publishes a segment. Returns the publisher's claim and the segment's name.
+fn publish_in_pruned_domain(ledger: &mut Ledger) -> (LeaseId, ObjectName) {
     let repository = repository(1);
     let domain = DOMAIN;
-    run(&mut ledger, NOW);
-    let claimed = decide(&mut ledger, 1, Command::ClaimPublisher { node: NodeId([1; 16]), repository, domain });
+    run(ledger, NOW);
+    let claimed = decide(ledger, 1, Command::ClaimPublisher { node: NodeId([1; 16]), repository, domain });
     let Ok(Applied::Claimed(claim)) = claimed else { panic!("{claimed:?}") };
     let name = object(claim, 1);
     let segments = vec![NewSegment { name, rows: 1, first: 0, last: 0 }];
     let (covers_own, covers, repairs) = Default::default();
     let publication = Publication { claim, repository, domain, scope: None, segments, covers_own, covers, repairs };
-    decide(&mut ledger, 1, Command::PublishSegments { publication }).unwrap();
+    decide(ledger, 1, Command::PublishSegments { publication }).unwrap();
+    (claim, name)
+}
+
+#[test]
+fn a_pack_that_a_reindex_has_skipped_is_indexed_when_it_returns() {
+    let repository = repository(1);
+    let domain = DOMAIN;
+    let request = |ledger: &Ledger| ledger.dedup_state(&repository, &domain).unwrap().pruning().reindex_request();
+    let mark = |objects: &[Suspect]| Command::MarkSuspect { repository, domain, objects: objects.to_vec() };
+    let clear = |object: Suspect| Command::ClearSuspect { repository, domain, objects: vec![object.key] };
+
+    for (version, is_indexed) in [(cluster_version::RETURNED_PACKS - 1, false), (cluster_version::RETURNED_PACKS, true)]
+    {
+        let ledger = &mut enrolled(2);
+        raise_to(ledger, version);
+        back_up(ledger, 0);
+        let (claim, name) = publish_in_pruned_domain(ledger);
+        let reindexed = |request, segments| Command::Reindexed { repository, domain, claim, request, segments };
+        let packs = [2, 3].map(|salt| missing(object(claim, salt)));
+
+        decide(ledger, 1, mark(&packs)).unwrap();
+        decide(ledger, 1, clear(packs[0])).unwrap();
+        assert_eq!(request(ledger), None, "an intact index still has the pack");
+
+        decide(ledger, 1, mark(&[packs[0], missing_segment(name)])).unwrap();
+        decide(ledger, 1, reindexed(None, vec![name])).unwrap();
+        decide(ledger, 1, clear(missing_segment(name))).unwrap();
+        let for_segment = request(ledger);
+        decide(ledger, 1, reindexed(for_segment, Vec::new())).unwrap();
+        assert_eq!(request(ledger), None);
+
+        decide(ledger, 1, clear(packs[0])).unwrap();
+        let in_flight = request(ledger);
+        assert_eq!(in_flight.is_some(), is_indexed, "version {version}");
+        decide(ledger, 1, clear(packs[1])).unwrap();
+        decide(ledger, 1, reindexed(in_flight, Vec::new())).unwrap();
+        assert_eq!(request(ledger).is_some(), is_indexed, "the second pack has returned during the reindex");
+    }
+}
+
+#[test]
+fn a_segment_that_returns_after_the_index_was_rebuilt_has_it_rebuilt_again() {
+    let (mut ledger, _) = with_snapshots();
+    let repository = repository(1);
+    let domain = DOMAIN;
+    let (claim, name) = publish_in_pruned_domain(&mut ledger);
     let needs_reindex = |ledger: &Ledger| ledger.dedup_state(&repository, &domain).unwrap().needs_reindex();
 
     decide(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects: vec![missing_segment(name)] }).unwrap();
