@@ -349,10 +349,13 @@ async fn read_roots(
     Ok(body.map(|body| SnapshotRoots { nodes: [body.nodes, body.held].concat(), is_kept: !root.is_forgotten }))
 }
 
+/// Proof that a census knows the needs of every snapshot. Only [`DomainCensus::check_complete`] makes one.
+pub struct CensusComplete(());
+
 impl DomainCensus {
     /// Fails if some snapshot's needs are unknown.
-    pub fn check_complete(&self) -> Result<(), Failure> {
-        self.usage.blocked.as_ref().map_or(Ok(()), |why| Err(Failure::invalid(why.clone())))
+    pub fn check_complete(&self) -> Result<CensusComplete, Failure> {
+        self.usage.blocked.as_ref().map_or(Ok(CensusComplete(())), |why| Err(Failure::invalid(why.clone())))
     }
 
     /// Plans a batch. The plan's usage is complete.

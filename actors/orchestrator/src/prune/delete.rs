@@ -18,7 +18,11 @@ use protocol::{
     replicated::{PruneOptions, PruneStep},
 };
 
-use super::{PruneEnding, PruneRun, census, check_may_delete, strays};
+use super::{
+    PruneEnding, PruneRun,
+    census::{self, CensusComplete},
+    permit::DeletionPermit,
+};
 use crate::{
     index::{
         heads::SegmentHeads,
@@ -42,19 +46,17 @@ impl PruneRun<'_> {
     pub async fn delete_batch(&self, options: PruneOptions) -> Result<(), Failure> {
         let context = self.context;
         let store = &self.store;
-        check_may_delete(context, &store.repository, options).await?;
-        let strays = strays::find(context, store).await?;
-        strays::check_known(context, &strays, options)?;
+        let permit = DeletionPermit::obtain(context, store, options).await?;
 
         let mut census = census::take_second(context, store, self.activity).await?;
-        census.check_complete()?;
+        let completeness = census.check_complete()?;
         let retired = self.with_reuse(|reuse| reuse.pruning().retired_packs().clone());
         let unneeded = self.unneeded_packs(&census.mark, &retired).await?;
         let is_deletable = |name: &ObjectName| unneeded.contains_key(name) || census.vanished_packs.contains(name);
         let still_needed: Vec<_> = retired.iter().filter(|name| !is_deletable(name)).copied().collect();
         self.spare_packs(&still_needed).await?;
 
-        self.write_prune_records(&strays, true).await?;
+        self.write_prune_records(permit.strays(), true).await?;
         let segments = store.list("index").await?;
         // The checks above say nothing about a location that was promoted meanwhile.
         self.check_current().await?;
@@ -84,7 +86,7 @@ impl PruneRun<'_> {
             return self.finish(PruneEnding { has_more_work: false, problem: Some(failure.message), ..ending }).await;
         }
         for objects in [segments, packs] {
-            if let Err(failure) = self.delete_all(objects, &mut ending).await {
+            if let Err(failure) = self.delete_all(&permit, &completeness, objects, &mut ending).await {
                 return self
                     .finish(PruneEnding { has_more_work: false, problem: Some(failure.message), ..ending })
                     .await;
@@ -213,7 +215,13 @@ impl PruneRun<'_> {
 
     /// Deletes objects in batches, and counts them in `ending`. Before each batch it checks that this run is still
     /// current.
-    async fn delete_all(&self, objects: Vec<(ObjectKey, u64)>, ending: &mut PruneEnding) -> Result<(), Failure> {
+    async fn delete_all(
+        &self,
+        _: &DeletionPermit,
+        _: &CensusComplete,
+        objects: Vec<(ObjectKey, u64)>,
+        ending: &mut PruneEnding,
+    ) -> Result<(), Failure> {
         let store = &self.store;
         for batch in objects.chunks(DELETES_PER_CHECK).map(<[_]>::to_vec) {
             self.check_current().await?;

@@ -13,8 +13,11 @@ use crate::{
     index::store::{DomainStore, ObjectRead, with_retries},
 };
 
+/// Proof that a purge leaves each job a restorable snapshot after a takeover. Only [`check_kept`] makes one.
+pub struct LastSnapshotsKept(());
+
 /// Fails if the storage has none of a job's listed snapshots, and still has one that was given up before the takeover.
-pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Failure> {
+pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<LastSnapshotsKept, Failure> {
     let now = context.now();
     let mut at_risk = Vec::new();
     {
@@ -28,7 +31,7 @@ pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Fa
         }
     }
     if at_risk.is_empty() {
-        return Ok(());
+        return Ok(LastSnapshotsKept(()));
     }
 
     let given_up = at_risk.iter().flat_map(|(_, _, snapshots)| &snapshots.given_up);
@@ -44,7 +47,7 @@ pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Fa
             return Err(last_snapshots_error(&name, job.as_ref(), &snapshot));
         }
     }
-    Ok(())
+    Ok(LastSnapshotsKept(()))
 }
 
 /// The refusal for a job whose only stored snapshots are forgotten ones, such as `snapshot`.

@@ -10,6 +10,7 @@ mod drop_records;
 mod last_snapshots;
 mod lost_rows;
 mod merging;
+mod permit;
 pub mod records;
 mod repack;
 mod rewrite;

@@ -9,7 +9,12 @@ use protocol::{
     replicated::{ForgottenBy, PruneOptions, PruneStep},
 };
 
-use super::{PruneEnding, PruneRun, census, check_may_delete, last_snapshots, repack::RepackTotals, strays};
+use super::{
+    PruneEnding, PruneRun, census,
+    last_snapshots::{self, LastSnapshotsKept},
+    permit::DeletionPermit,
+    repack::RepackTotals,
+};
 use crate::{
     damage::{inventory, rescue},
     mark::ChunkSelection,
@@ -28,16 +33,14 @@ impl PruneRun<'_> {
         let context = self.context;
         let store = &self.store;
         self.activity.begin("checking the storage", 0);
-        check_may_delete(context, &store.repository, options).await?;
         let drop_times = self.drop_times();
-        let strays = strays::find(context, store).await?;
-        strays::check_known(context, &strays, options)?;
-        last_snapshots::check_kept(context, store).await?;
+        let permit = DeletionPermit::obtain(context, store, options).await?;
+        let last_snapshots = last_snapshots::check_kept(context, store).await?;
 
-        self.purge_due_snapshots().await?;
-        self.write_prune_records(&strays, false).await?;
+        self.purge_due_snapshots(&permit, &last_snapshots).await?;
+        self.write_prune_records(permit.strays(), false).await?;
         Box::pin(self.merge_records()).await;
-        let commits = strays.names().map(|name| name.lease);
+        let commits = permit.strays().names().map(|name| name.lease);
         self.abandon_backups(commits.collect(), census::abandonable_clients(context, store, options)).await?;
         if let Some(times) = drop_times {
             self.drop_records(times).await?;
@@ -81,7 +84,7 @@ impl PruneRun<'_> {
     }
 
     /// Purges the forgotten snapshots that are due. Expired ones are evaluated again first.
-    async fn purge_due_snapshots(&self) -> Result<(), Failure> {
+    async fn purge_due_snapshots(&self, _: &DeletionPermit, _: &LastSnapshotsKept) -> Result<(), Failure> {
         let context = self.context;
         let repository = &self.store.repository;
         let now = context.now();
