@@ -238,7 +238,7 @@ impl<'a> ErasurePlan<'a> {
             ));
         }
 
-        let measured = eraser.measure().await?;
+        let (measured, trash_unneeded) = eraser.measure().await?;
         if self.options.now {
             self.originals
                 .change_dispositions(
@@ -250,7 +250,7 @@ impl<'a> ErasurePlan<'a> {
         }
         let skipped_copies: Vec<Location> =
             self.storage.copies().into_iter().filter(|copy| self.skips_copy(copy)).collect();
-        let pruned = eraser.prune(measured, &self.client.enrollment, &skipped_copies).await?;
+        let pruned = eraser.prune(measured, trash_unneeded, &self.client.enrollment, &skipped_copies).await?;
         review = self.review_again().await?;
         if let Some(id) = unpurged_originals(&review, self.originals).first() {
             let reason =
@@ -263,7 +263,7 @@ impl<'a> ErasurePlan<'a> {
 
         let marks = originals_in(&review, self.originals).into_iter().filter_map(forgotten_mark);
         let purged_at = marks.map(|mark| mark.at).max();
-        eraser.erase_pruned(pruned, purged_at.unwrap_or_default(), &skipped_copies).await
+        eraser.erase_pruned(pruned, trash_unneeded, purged_at.unwrap_or_default(), &skipped_copies).await
     }
 
     fn skips_copy(&self, copy: &Location) -> bool {

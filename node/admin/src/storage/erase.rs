@@ -17,7 +17,7 @@ use protocol::{
 
 use super::{
     copy::{change_settings, local_disk::LocalCopyDisk, run::follow_round, waive_delay},
-    free::{PRUNE_RUNS_MAX, measure_safely, trash::LocalTrash},
+    free::{PRUNE_RUNS_MAX, TrashUnneeded, measure_safely, trash::LocalTrash},
     locks, prune,
 };
 use crate::erase::{ErasureOptions, UnerasedLocation};
@@ -151,7 +151,7 @@ impl<'a> StorageEraser<'a> {
     }
 
     /// Measures the storage. Fails if a prune would stop, or deleted data may be needed again.
-    pub async fn measure(&self) -> Result<StoragePruning, CliError> {
+    pub async fn measure(&self) -> Result<(StoragePruning, TrashUnneeded), CliError> {
         let stops_at_damage = !self.options.irreversible;
         measure_safely(self.session, self.storage.repository, prune_options(), stops_at_damage, self.output).await
     }
@@ -160,13 +160,14 @@ impl<'a> StorageEraser<'a> {
     pub async fn prune(
         &self,
         measured: StoragePruning,
+        trash_unneeded: TrashUnneeded,
         client: &Enrollment,
         skipped: &[Location],
     ) -> Result<PruneCoverage, CliError> {
         for copy in skipped {
             waive_delay(self.session, copy).await?;
         }
-        let pruned = self.prune_until_done(measured, client).await;
+        let pruned = self.prune_until_done(measured, trash_unneeded, client).await;
         // The waivers are withdrawn even if the prune has failed.
         for copy in skipped {
             change_settings(self.session, copy, |settings| settings.with_waiver(None)).await?;
@@ -181,6 +182,7 @@ impl<'a> StorageEraser<'a> {
     async fn prune_until_done(
         &self,
         mut state: StoragePruning,
+        trash_unneeded: TrashUnneeded,
         client: &Enrollment,
     ) -> Result<StoragePruning, CliError> {
         for _ in 0..PRUNE_RUNS_MAX {
@@ -191,7 +193,7 @@ impl<'a> StorageEraser<'a> {
             if let Some(trash) = &self.trash
                 && (has_deleted || finished.is_ok())
             {
-                trash.empty().await?;
+                trash.empty(trash_unneeded).await?;
             }
 
             let usage = domain_usage(&state, client);
@@ -209,6 +211,7 @@ impl<'a> StorageEraser<'a> {
     pub async fn erase_pruned(
         &self,
         pruned: PruneCoverage,
+        trash_unneeded: TrashUnneeded,
         purged_at: UnixMillis,
         skipped: &[Location],
     ) -> Result<Vec<UnerasedLocation>, CliError> {
@@ -221,7 +224,7 @@ impl<'a> StorageEraser<'a> {
             let erased = if skipped.contains(copy) {
                 Err(UnerasedLocation::new(copy, "It was left out. Run this command again when it is available."))
             } else {
-                Box::pin(self.erase_from_copy(copy, erased_through))
+                Box::pin(self.erase_from_copy(copy, trash_unneeded, erased_through))
                     .await
                     .map_err(|error| UnerasedLocation::after_failure(copy, &error))
             };
@@ -233,6 +236,7 @@ impl<'a> StorageEraser<'a> {
     async fn erase_from_copy(
         &self,
         copy: &Location,
+        trash_unneeded: TrashUnneeded,
         erased_through: Option<UnixMillis>,
     ) -> Result<Option<UnerasedLocation>, CliError> {
         let session = self.session;
@@ -244,7 +248,7 @@ impl<'a> StorageEraser<'a> {
             follow_round(session, copy, CopyRequest::default(), self.output).await?;
             let state = follow_round(session, copy, SWEEP_REQUEST, self.output).await?;
             if let Some(trash) = &trash {
-                trash.empty().await?;
+                trash.empty(trash_unneeded).await?;
             }
             Ok(state.sweep.map_or(0, |sweep| sweep.kept))
         };

@@ -29,7 +29,7 @@ use super::{
     run::{follow_round, round_text},
     waive_delay,
 };
-use crate::storage::free::{PRUNE_RUNS_MAX, measure_safely, sum_over_domains, trash::LocalTrash};
+use crate::storage::free::{PRUNE_RUNS_MAX, TrashUnneeded, measure_safely, sum_over_domains, trash::LocalTrash};
 
 const TRASH_ELSEWHERE_NOTE: &str = "Deleted objects may still take their space. For a built-in storage, add --config FILE, \
     or run `nuthatch node empty-trash --config FILE` on its machine. For a versioned bucket, remove the old versions at \
@@ -87,7 +87,8 @@ async fn free_copy(session: &OperatorSession, args: &CopyFreeArgs, output: Comma
     let trash = LocalTrash::find(&copy, args.config.as_deref().or(disk.config()), &home)?;
     let options = PruneOptions::default();
     let stops_at_damage = !args.irreversible;
-    let measured = measure_safely(session, storage.repository, options, stops_at_damage, output).await?;
+    let (measured, trash_unneeded) =
+        measure_safely(session, storage.repository, options, stops_at_damage, output).await?;
     let bytes_needed = sum_over_domains(&measured, |usage| usage.stored);
     let capacity = trash.as_ref().map(LocalTrash::disk_capacity).transpose()?.flatten();
 
@@ -112,7 +113,8 @@ async fn free_copy(session: &OperatorSession, args: &CopyFreeArgs, output: Comma
         return Ok(());
     }
 
-    let mut freeing = CopyCleanup { session, copy: &copy, trash: trash.as_ref(), output, bytes_freed: 0 };
+    let mut freeing =
+        CopyCleanup { session, copy: &copy, trash: trash.as_ref(), trash_unneeded, output, bytes_freed: 0 };
     let steps = freeing.take_steps(may_waive_delay);
     let Some(state) = disk.serve(session, Box::pin(steps)).await? else {
         return Err(too_small.unwrap_or_else(|| still_full_error(name, &disk, trash.is_some())));
@@ -194,6 +196,7 @@ struct CopyCleanup<'a> {
     session: &'a OperatorSession,
     copy: &'a Location,
     trash: Option<&'a LocalTrash>,
+    trash_unneeded: TrashUnneeded,
     output: CommandOutput,
     /// The bytes that have left the trash or, without one, that were deleted.
     bytes_freed: u64,
@@ -204,7 +207,7 @@ impl CopyCleanup<'_> {
     /// Returns the state of the complete copy, or `None` if it is still full.
     async fn take_steps(&mut self, may_waive_delay: bool) -> Result<Option<LocationState>, CliError> {
         if let Some(trash) = self.trash {
-            self.bytes_freed += trash.empty().await?;
+            self.bytes_freed += trash.empty(self.trash_unneeded).await?;
         }
         let state = self.sweep_until_complete(DeletionDelay::Kept).await?;
         if !waives_delay(state.is_some(), may_waive_delay, self.trash.is_some(), self.bytes_freed) {
@@ -237,7 +240,7 @@ impl CopyCleanup<'_> {
             let new_sweep = after.sweep.filter(|sweep| Some(sweep) != previous_sweep.as_ref());
             let bytes_deleted = new_sweep.map_or(0, |sweep| sweep.bytes);
             self.bytes_freed += match self.trash {
-                Some(trash) => trash.empty().await?,
+                Some(trash) => trash.empty(self.trash_unneeded).await?,
                 None => bytes_deleted,
             };
             if complete_state.is_some() || bytes_deleted == 0 {

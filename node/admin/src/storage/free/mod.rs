@@ -122,7 +122,8 @@ async fn free_space(
     let options = PruneOptions { irreversible: args.irreversible, ..PRUNE_OPTIONS };
 
     let stops_at_damage = trash.is_some() && !args.irreversible;
-    let mut measured = measure_safely(session, storage.repository, options, stops_at_damage, output).await?;
+    let (mut measured, trash_unneeded) =
+        measure_safely(session, storage.repository, options, stops_at_damage, output).await?;
     let mut in_trash = trash_contents(trash.as_ref()).await?;
     let (plan, survey) = plan_and_survey(session, &measured, &in_trash, args.need).await?;
     let SnapshotSurvey { purges, spared, partial_snapshots, largest } = survey;
@@ -138,10 +139,10 @@ async fn free_space(
             purge_snapshots(session, &purges).await?;
         }
         if let Some(trash) = &trash {
-            bytes_freed += trash.empty().await?;
+            bytes_freed += trash.empty(trash_unneeded).await?;
         }
         if plan.includes(FreeingStep::Prune) {
-            bytes_freed += prune_fully(session, &mut measured, options, trash.as_ref(), output).await?;
+            bytes_freed += prune_fully(session, &mut measured, options, trash.as_ref(), trash_unneeded, output).await?;
         }
         in_trash = trash_contents(trash.as_ref()).await?;
     }
@@ -220,6 +221,10 @@ fn foreign_trash_note(trash: &LocalTrash, contents: &TrashContents) -> String {
     )
 }
 
+/// Proof that [`measure_safely`] has passed, without which no trash is emptied.
+#[derive(Clone, Copy)]
+pub(crate) struct TrashUnneeded(());
+
 /// Measures a storage. Fails if deleted data may be needed again, because a trash or a copy may hold its last instance.
 pub(super) async fn measure_safely(
     session: &OperatorSession,
@@ -227,11 +232,11 @@ pub(super) async fn measure_safely(
     options: PruneOptions,
     stops_at_damage: bool,
     output: CommandOutput,
-) -> Result<StoragePruning, CliError> {
+) -> Result<(StoragePruning, TrashUnneeded), CliError> {
     check_roster_needs_no_trash(&session.operator.roster().await?, stops_at_damage)?;
     let measured = usage::measure(session, repository, options, output).await?;
     check_prune_is_unblocked(&measured)?;
-    Ok(measured)
+    Ok((measured, TrashUnneeded(())))
 }
 
 /// Fails if the orchestrators' reports show that deleted objects may be needed again.
@@ -291,6 +296,7 @@ async fn prune_fully(
     state: &mut StoragePruning,
     options: PruneOptions,
     trash: Option<&LocalTrash>,
+    trash_unneeded: TrashUnneeded,
     output: CommandOutput,
 ) -> Result<u64, CliError> {
     let mut freed = 0;
@@ -301,7 +307,7 @@ async fn prune_fully(
         freed += work.bytes_freed();
 
         match trash {
-            Some(trash) if work.objects > 0 => trash.empty().await?,
+            Some(trash) if work.objects > 0 => trash.empty(trash_unneeded).await?,
             // Another run helps only if emptying the trash gives it more space to repack into.
             _ => {
                 prune::check_finished(state, freed)?;

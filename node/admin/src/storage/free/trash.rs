@@ -13,6 +13,8 @@ use node_session::{error::CliError, settings::NodeSettings};
 use protocol::record::{Location, Storage};
 use serde_json::Value;
 
+use super::TrashUnneeded;
+
 /// The configuration that `setup` writes into the operator's directory on a machine without systemd.
 pub const HOME_CONFIG: &str = "server.toml";
 /// The configuration that `setup` writes for the storage's service.
@@ -87,7 +89,7 @@ impl LocalTrash {
     }
 
     /// Removes the objects of this location, and returns their size.
-    pub async fn empty(&self) -> Result<u64, CliError> {
+    pub(in crate::storage) async fn empty(&self, _: TrashUnneeded) -> Result<u64, CliError> {
         let result = self.run_empty_trash(&["--only", &self.location, "--yes"]).await?;
         Ok(result["bytes"].as_u64().unwrap_or(0))
     }
@@ -96,7 +98,7 @@ impl LocalTrash {
     async fn run_empty_trash(&self, flags: &[&str]) -> Result<Value, CliError> {
         let failed = |error: io::Error| CliError::file("run", Path::new("nuthatch"), &error);
         let mut command = tokio::process::Command::new(std::env::current_exe().map_err(failed)?);
-        // The callers have asked the cluster about damage themselves.
+        // `empty` has proof that the cluster was asked about damage.
         command.args(["node", "empty-trash", "--irreversible", "--json", "--config"]).arg(&self.config).args(flags);
         let finished = command.output().await.map_err(failed)?;
         let answer: Value = serde_json::from_slice(&finished.stdout).unwrap_or_default();
