@@ -64,9 +64,95 @@ fn was_pruning_idle(forgotten: impl Iterator<Item = Forgotten>, backed_up_at: Un
 
 #[cfg(test)]
 mod tests {
-    use protocol::{ids::LeaseId, replicated::ForgottenBy};
+    use control::RecordSet;
+    use protocol::{
+        ids::{ClusterId, LeaseId, PublicKey},
+        record::{Keyset, Storage},
+        replicated::ForgottenBy,
+    };
 
     use super::*;
+    use crate::{
+        OtherLocation,
+        fixtures::{self, CLIENT, REPOSITORY},
+    };
+
+    /// A cluster whose ledger backup knows everything.
+    fn recovered() -> RecoveredCluster {
+        let root = PublicKey([1; 32]);
+        let keyset = Keyset {
+            name: "test".into(),
+            admins: Vec::new(),
+            orchestrators: Vec::new(),
+            founds: true,
+            more: Default::default(),
+        };
+        RecoveredCluster {
+            backed_up_at: fixtures::day(100),
+            backup_name: fixtures::snapshot(1).commit.object,
+            author: "nas".into(),
+            keyset: (1, keyset),
+            incarnation: 1,
+            skipped_backups: Vec::new(),
+            later_snapshots: 0,
+            unknown_clients: Vec::new(),
+            rekeyed_clients: Vec::new(),
+            damaged_commits: Vec::new(),
+            has_same_credential: false,
+            moved_storage: None,
+            storage_with_new_ca: None,
+            promoted_storage: None,
+            absent_snapshots: Vec::new(),
+            is_unmarked: false,
+            was_rolled_back: false,
+            other_locations: Vec::new(),
+            excluded_locations: Vec::new(),
+            public_address: None,
+            repository: REPOSITORY,
+            relocated_storage: None,
+            location_states: Default::default(),
+            cluster_version: 1,
+            records: RecordSet::new(ClusterId::of_root(&root), root),
+            secrets: Default::default(),
+            items: Vec::new(),
+        }
+    }
+
+    fn other_location(was_primary: bool, newer_snapshots: usize) -> OtherLocation {
+        let storage = Storage {
+            repository: REPOSITORY,
+            name: "other".into(),
+            endpoint: "https://other.test".into(),
+            region: "here".into(),
+            bucket: "nuthatch".into(),
+            prefix: "repository".into(),
+            virtual_host: false,
+            ca_certificates: Vec::new(),
+            credential: Default::default(),
+            more: Default::default(),
+        };
+        OtherLocation { location: storage.primary(), was_primary, newer_snapshots, unreachable: None }
+    }
+
+    #[test]
+    fn each_doubt_alone_keeps_pruning_off_after_a_rebuild() {
+        let harmless = vec![other_location(true, 1), other_location(false, 0)];
+        assert!(RecoveredCluster { other_locations: harmless, ..recovered() }.is_safe_to_prune());
+
+        let with_newer_copy = vec![other_location(false, 0), other_location(false, 1)];
+        let disposition = fixtures::forgotten(ForgottenBy::AdminNow, None);
+        let long_due = Item::Disposition { client: CLIENT, repository: REPOSITORY, sequence: 1, disposition };
+        for (doubt, cluster) in [
+            ("damaged commit", RecoveredCluster { damaged_commits: vec!["a".into()], ..recovered() }),
+            ("unknown client", RecoveredCluster { unknown_clients: vec!["a".into()], ..recovered() }),
+            ("rekeyed client", RecoveredCluster { rekeyed_clients: vec!["a".into()], ..recovered() }),
+            ("rollback", RecoveredCluster { was_rolled_back: true, ..recovered() }),
+            ("newer copy", RecoveredCluster { other_locations: with_newer_copy, ..recovered() }),
+            ("idle pruning", RecoveredCluster { items: vec![long_due], ..recovered() }),
+        ] {
+            assert!(!cluster.is_safe_to_prune(), "{doubt}");
+        }
+    }
 
     #[test]
     fn pruning_was_idle_only_if_a_snapshot_was_long_due_and_none_was_purged_since() {
