@@ -41,6 +41,7 @@ fn a_second_run_finishes_a_lockout_and_an_exposed_kit_does_not_get_the_new_secre
     fleet.enroll("a", &token).well();
     let snapshot = fleet.client("a", &["backup"]).well()["snapshot"].take();
     let kit = words(&fleet, "a");
+    let unused_token = fleet.token(&[]);
 
     lock_out(&fleet, &["--at", "3d", "--yes"]).fails(1, "not_found", &["nothing was changed", "Its oldest"]);
     lock_out(&fleet, &["--at", "2999-01-01", "--yes"]).fails(2, "usage", &["future"]);
@@ -52,7 +53,12 @@ fn a_second_run_finishes_a_lockout_and_an_exposed_kit_does_not_get_the_new_secre
     fleet.operator(&["client", "revoke", "a", "--keys-only", "--yes"]).well();
     let report = lock_out(&fleet, &["--yes"]).well();
     assert_eq!((&report["pinned"], &report["recovery_token"]), (&json!([snapshot]), &Value::Null));
-    assert_eq!(fleet.enroll("thief", &token).json()["code"], "denied");
+    for (thief, token) in [("thief", &token), ("other-thief", &unused_token)] {
+        assert_eq!(fleet.enroll(thief, token).json()["code"], "denied");
+    }
+    // The report alone would not show that the ledger has the pin.
+    let forget = ["snapshot", "forget", "--client", "a", snapshot.as_str().unwrap(), "--yes"];
+    fleet.operator(&forget).fails(1, "invalid", &["pinned", "unpin"]);
 
     let recover = advised(&report, "recover").replace("FOLDER", &fleet.file("back"));
     assert!(recover.ends_with("--at last-good --new-kit"), "{recover}");

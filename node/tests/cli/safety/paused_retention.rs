@@ -61,14 +61,20 @@ fn prune_purges_no_expired_snapshot_while_retention_is_paused() {
     let mut fleet = Fleet::ready();
     fleet.set("cluster", &["keep_last=1", "retention_holds=false"]);
     let token = fleet.token(&["--uses", "2"]);
-    let [of_rekeyed, of_steady] = ["rekeyed", "steady"].map(|client| {
-        fleet.enroll(client, &token).well();
-        expire_snapshot(&fleet, client)
-    });
+    fleet.enroll("rekeyed", &token).well();
+    let of_rekeyed = expire_snapshot(&fleet, "rekeyed");
     await_published(&fleet.path("home"));
     fleet.client("rekeyed", &["key", "rotate", "--yes"]).well();
     let review = admin(&fleet, "snapshot retention rekeyed").well();
     assert!(review["hold"].is_string(), "{review}");
+
+    // `storage free` skips the grace period, but not the pause.
+    let freed = admin(&fleet, "storage free --need 1GB --yes");
+    assert!(freed.code == 1 && freed.json()["notes"].to_string().contains("retention pauses"), "{freed:?}");
+
+    fleet.enroll("steady", &token).well();
+    let of_steady = expire_snapshot(&fleet, "steady");
+    await_published(&fleet.path("home"));
 
     // A day counts towards the grace period only if the log gets an entry on it.
     restart_with_test_clock(&mut fleet);

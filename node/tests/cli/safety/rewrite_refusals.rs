@@ -64,7 +64,12 @@ fn held_snapshot_is_rewritten_after_its_hold_is_released() {
     fs::remove_file(fleet.path(SECRET)).unwrap();
     fleet.back_up("a").well();
     admin(fleet, "snapshot retention a").well();
-    eventually(|| listed(fleet), |snapshots| snapshots[0]["held"] == true);
+    let snapshots = eventually(|| listed(fleet), |snapshots| snapshots[0]["held"] == true);
+
+    // An erasure checks every snapshot that it names before it forgets any.
+    let [held, newest] = [0, 1].map(|number| snapshots[number]["id"].as_str().unwrap());
+    admin(fleet, &format!("snapshot erase --client a {newest} {held} --now --yes")).fails(1, "invalid", &["is held"]);
+    assert_eq!(listed(fleet).len(), 2);
 
     follow_refusal(fleet, "held");
     assert_eq!(rewrite(fleet).well()["rewritten"], 1);
@@ -107,12 +112,25 @@ fn part_of_a_backup_is_kept_while_it_is_pinned_or_the_backup_is_unfinished() {
     assert_eq!(listed(fleet).len(), 0);
 }
 
+/// Expects refusals of erasures that would take a snapshot without a real replacement, or not wait for a copy.
+fn wrong_erasures_forget_nothing(fleet: &Fleet, original: &str, erase: &str) {
+    let later = fleet.back_up("a").well()["snapshot"].take();
+    let later = later.as_str().unwrap();
+    let erase_now = |line: &str| admin(fleet, &format!("{line} --now --yes"));
+
+    erase_now(&format!("{erase} --without-copy typo")).fails(1, "not_found", &["has no copy"]);
+    erase_now(&format!("snapshot erase --client a {original}={later}")).fails(1, "invalid", &["not a rewrite"]);
+    admin(fleet, &format!("snapshot pin --client a {later}")).well();
+    erase_now(&format!("snapshot erase --client a {original} {later}")).fails(1, "invalid", &["is pinned"]);
+    assert_eq!(listed(fleet).len(), 3);
+}
+
 #[test]
 #[ignore = "variation"]
 fn previews_of_forget_and_erase_mention_a_legal_hold() {
     let fleet = fleet_with_secret();
     put_small_files(&fleet.path("source"), 1);
-    fleet.back_up("a").well();
+    let original = fleet.back_up("a").well()["snapshot"].take();
     fs::remove_file(fleet.path(SECRET)).unwrap();
     let rewritten = rewrite(&fleet).well();
     let erase = rewritten["erase_command"].as_str().unwrap().strip_prefix("nuthatch ").unwrap();
@@ -124,4 +142,6 @@ fn previews_of_forget_and_erase_mention_a_legal_hold() {
             assert_eq!(format!("{preview:?}").contains("legal hold"), is_mentioned, "{preview:?}");
         }
     }
+
+    wrong_erasures_forget_nothing(&fleet, original.as_str().unwrap(), erase);
 }

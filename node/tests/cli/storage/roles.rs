@@ -82,4 +82,9 @@ pub fn advice_cures_a_missing_role_and_an_absent_provider() {
 
     fleet.add_storage("main", &["--adopt", "--use-role=no"]).well();
     assert!(!fleet.operator(&["storage", "list"]).well().to_string().contains("\"role\""));
+
+    // A copy whose role works nowhere is no success either.
+    let copy = ["storage", "copy", "add", "other", "--endpoint", &address("other"), "--use-role"];
+    let keys = ["--access-key-file", &fleet.file("access"), "--secret-key-file", &fleet.file("secret")];
+    fleet.operator(&[&copy[..], &keys].concat()).fails(1, "invalid", &unusable);
 }

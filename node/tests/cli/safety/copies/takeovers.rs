@@ -102,6 +102,35 @@ fn an_original_waits_for_the_copy_and_stands_in_after_a_promotion() {
 
 #[test]
 #[ignore = "variation"]
+fn the_original_of_every_machine_stands_in_after_a_promotion() {
+    let mut sites = Sites::new();
+    let fleet = &sites.fleet;
+    let token = fleet.token(&["--uses", "2"]);
+    for client in ["b", "idle"] {
+        fleet.enroll(client, &token).well();
+    }
+    let secret = fleet.file("source/secret");
+    put_small_files(&fleet.path("source"), 1);
+    put(secret.as_ref(), "hunter2");
+    let originals = ["a", "b"].map(|client| (client, fleet.back_up(client).well()["snapshot"].clone()));
+    sites.fill_copy();
+
+    fs::remove_file(&secret).unwrap();
+    for (client, original) in &originals {
+        fleet.client(client, &["snapshot", "rewrite", "--remove", &secret, "--yes"]).well();
+        admin(fleet, &format!("snapshot forget --client {client} {} --now --yes", original.as_str().unwrap())).well();
+    }
+
+    sites.fleet.storage.kill();
+    sites.copy("promote far --force --yes").well();
+    for (client, original) in originals {
+        let listed = sites.fleet.client(client, &["snapshot", "list"]).well()["snapshots"].clone();
+        assert!(listed[0]["id"] == original && listed[0]["pinned"] == false && listed[1].is_null(), "{listed}");
+    }
+}
+
+#[test]
+#[ignore = "variation"]
 fn a_refill_with_a_mistyped_prefix_leaves_a_readable_primary_alone() {
     let mut sites = Sites::new();
     let (_, original) = rewrite_after_the_last_round(&mut sites);
@@ -191,6 +220,8 @@ fn no_prune_takes_the_only_snapshots_of_a_promoted_copy_until_an_admin_gives_the
 #[ignore = "variation"]
 fn the_advice_for_a_removed_job_finds_its_name_and_gives_up_only_that_job() {
     let mut sites = Sites::new();
+    // The guard judges the job `main` first, and lets it pass because of its listed snapshot.
+    let older_of_main = sites.back_up(3);
     let of_main = sites.back_up(1);
     put_small_files(&sites.fleet.path("photos"), 2);
     admin(&sites.fleet, &format!("policy set client:a --job photos sources={}", sites.fleet.file("photos"))).well();
@@ -201,6 +232,7 @@ fn the_advice_for_a_removed_job_finds_its_name_and_gives_up_only_that_job() {
     let copied = back_up(&sites);
     sites.fill_copy();
     let lost = back_up(&sites);
+    forget(&sites, &older_of_main);
     forget(&sites, &copied);
     admin(&sites.fleet, "storage prune --now").well();
     admin(&sites.fleet, "policy set client:a --job photos --clear").well();
@@ -211,6 +243,12 @@ fn the_advice_for_a_removed_job_finds_its_name_and_gives_up_only_that_job() {
     let fleet = &sites.fleet;
     let stopped = admin(fleet, "storage prune --now");
     stopped.fails(1, "invalid", &["a removed job", "snapshot list --from-storage"]);
+
+    // Giving up another job does not lift the guard.
+    admin(fleet, "snapshot forget --client a --job main --all --yes").well();
+    admin(fleet, "storage free --yes").fails(1, "invalid", &["a prune would stop", "a removed job"]);
+    admin(fleet, &format!("snapshot undelete --client a {}", of_main.as_str().unwrap())).well();
+
     let stored = fleet.file("far/objects/buckets/nuthatch/copy");
     let stored = fleet.client("a", &["snapshot", "list", "--from-storage", &stored]).well();
     let row = stored["snapshots"].as_array().unwrap().iter().find(|row| row["id"] == copied).unwrap();
@@ -269,5 +307,14 @@ fn damage_stops_emptying_the_trash_and_warns_of_removing_a_copy() {
     eventually(warns_of_removal, |warns| *warns);
     let refused = empty(" --yes");
     assert!(refused.code == 1 && refused.stdout.contains("--irreversible"), "{refused:?}");
+    // These commands pass --irreversible to `node empty-trash`, so only their own check protects a trash.
+    let primary = format!("--config {}", fleet.file("storage.toml"));
+    for command in [
+        format!("storage free {primary} --yes"),
+        format!("storage copy free far --config {} --yes", fleet.file("far.toml")),
+        format!("snapshot erase --client a {} {primary} --now --yes", pruned.as_str().unwrap()),
+    ] {
+        admin(fleet, &command).fails(1, "invalid", &["the trash may hold them", "--irreversible"]);
+    }
     assert!(empty(" --yes --irreversible").well()["objects"].as_u64() > Some(0));
 }
