@@ -11,7 +11,6 @@ use std::{
 use control::{
     health,
     policy::{PolicyJob, Values},
-    run_outcome::RunOutcome,
     schedule::ScheduleProgress,
 };
 use protocol::{job::JobName, path::PathBuf, replicated::Cause, time::UnixMillis};
@@ -221,21 +220,17 @@ impl AgentScheduler {
                 cause_of_none = Cause::WAITS_FOR_PATH;
                 continue;
             }
-            // A job may finish before it notices a pause, and the next one would take that pause for an earlier one.
+            // The next job would take a pause for an earlier one, whether or not it has stopped the last job.
             if let Some(total) = &mut total
-                && self.is_asked_to_stop(pause_at_start)
+                && (self.is_asked_to_stop(pause_at_start) || self.stop.is_cancelled())
             {
                 total.finished.run.failed.get_or_insert(Cause::INTERRUPTED);
                 break;
             }
             let result = self.run_requested_job(job).await?;
-            let is_stopped = RunOutcome::of(&result.finished.run) == RunOutcome::Interrupted;
             match &mut total {
                 Some(total) => total.add(&result),
                 None => total = Some(result),
-            }
-            if is_stopped {
-                break;
             }
         }
 
