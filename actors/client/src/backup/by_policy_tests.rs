@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::*;
 use crate::{
     state,
-    tests::{Machine, START, backup_outcome, finished_run, layers, policy_job},
+    tests::{Machine, backup_outcome, finished_run, layers, policy_job},
 };
 
 #[test]
@@ -82,21 +82,14 @@ async fn attempt_records_failed_hooks_and_missing_sources() {
         machine.files.dir("/a");
         let mut request = BackupRequest::by_policy("nest".into());
         request.retry_policy.timeout = Duration::ZERO;
-        let mut snapshots = FsSnapshots::default();
-        let mut finished = FinishedRun::started_at(START);
-        let result = Box::pin(machine.enroll().attempt_with_hooks(
-            &Machine::configuration(changes),
-            &policy_job("main", changes),
-            request,
-            &mut snapshots,
-            &mut finished,
-            Arc::default(),
-            CancellationToken::new(),
-        ))
-        .await;
+        let (progress, cancel, snapshots, finished) = Default::default();
+        let mut run = JobRun { request, progress, cancel, snapshots, finished, is_plain: true, has_yielded: false };
+        let configuration = Machine::configuration(changes);
+        let job = policy_job("main", changes);
+        let result = Box::pin(machine.enroll().attempt_with_hooks(&configuration, &job, &mut run)).await;
 
-        assert_eq!((result.unwrap_err().0, finished.run.failed), (ends_with, recorded), "{changes:?}");
-        assert_eq!(snapshots.keeps_services_stopped(), stops_services, "{changes:?}");
+        assert_eq!((result.unwrap_err().0, run.finished.run.failed), (ends_with, recorded), "{changes:?}");
+        assert_eq!(run.snapshots.keeps_services_stopped(), stops_services, "{changes:?}");
     }
 }
 

@@ -1,23 +1,71 @@
-//! Predicts the answer to a backup's request for a lease, without disturbing a backup that is running.
+//! The dry run of a backup. It predicts the answer to the request for a lease, without disturbing a running backup.
+
+use std::sync::Arc;
 
 use protocol::{
     failure::Code,
     ids::{LeaseId, SeriesId},
     names::ObjectName,
-    replicated::SnapshotRecord,
+    replicated::{Cause, Run, SnapshotRecord},
     wire,
 };
-use repo::{IndexSegments, RepoContext, RepoError};
+use repo::{CancellationToken, DryRunListener, DryRunOutcome, IndexSegments, RepoContext, RepoError, RunProgress};
 
+use super::by_policy::{FILE_ERRORS_MESSAGE, find_sources};
 use crate::{BackupRequest, Client, ClientConfiguration, SnapshotReader as _};
 
 /// A lease that is older than any real one.
 pub(super) const LEASE_BEFORE_ALL: LeaseId = LeaseId { incarnation: 0, index: 0 };
 
 impl Client {
+    /// Lists what a backup would store and exclude: of the request's sources, or else of the policy's. It takes no
+    /// lock and runs no hook. Also returns the run that the backup would be, and the reasons if it would fail.
+    #[env::boxed]
+    pub async fn dry_run(
+        &mut self,
+        mut request: BackupRequest,
+        listener: DryRunListener,
+        progress: Arc<RunProgress>,
+        cancel: CancellationToken,
+    ) -> Result<(DryRunOutcome, Run, Vec<String>), RepoError> {
+        let configuration =
+            self.configure_with_retries(request.retry_policy.contact_timeout(), &progress, &cancel).await?;
+        configuration.policy.find_job(&request)?;
+        let mut failures = Vec::new();
+        let mut file_errors = None;
+        let mut host_files = None;
+        if request.sources.is_empty() {
+            let layers = configuration.policy.layers_for_run(&request.job, &request.overrides);
+            let sources = find_sources(&self.env, &configuration, &layers, &progress, &cancel).await?;
+            host_files.clone_from(&sources.host_files);
+            failures.extend(sources.missing_reasons.iter().map(|reason| (Cause::SOURCE_MISSING, reason.clone())));
+            sources.apply_to(&mut request)?;
+            file_errors = Some(layers.resolve().values().file_errors);
+        }
+
+        self.report_and_check_version(&configuration).await?;
+        let request = self.apply_policy(&configuration, request).await;
+        let owner = (&self.enrollment.client, &configuration.storage.repository);
+        let mut context = self.repo_context(&configuration, owner, None)?;
+        context.files = host_files.unwrap_or(context.files);
+        let predicted =
+            cancel.run_until_cancelled(Box::pin(self.predict_lease(&configuration, &request, &context))).await;
+        let parents = predicted.ok_or_else(RepoError::cancelled)??;
+        let outcome =
+            repo::dry_run(context, request.sources, request.rules, parents, listener, progress, cancel).await?;
+
+        let problems = outcome.problems.count;
+        if file_errors.is_some_and(|policy| policy.fails_run(problems)) {
+            failures.push((Cause::FILE_ERRORS, FILE_ERRORS_MESSAGE.into()));
+        }
+        let (causes, reasons): (Vec<Cause>, Vec<String>) = failures.into_iter().unzip();
+        let run = Run { failed: causes.first().copied(), files: outcome.files, problems, ..Run::default() };
+        Ok((outcome, run, reasons))
+    }
+
     /// Fails if the backup would be refused. Returns its series, and its base commits with their index, or `None` if
     /// there is no snapshot to build on.
-    pub(super) async fn predict_lease(
+    async fn predict_lease(
         &self,
         configuration: &ClientConfiguration,
         request: &BackupRequest,
