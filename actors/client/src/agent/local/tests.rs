@@ -3,7 +3,7 @@
 use std::io;
 
 use env::local::LocalStream;
-use protocol::local::files::FileRequest;
+use protocol::{local::files::FileRequest, system::System};
 
 use super::*;
 use crate::tests::{Machine, START, layers};
@@ -126,4 +126,17 @@ async fn pause_withdraws_the_backup_of_a_user() {
     backup.request();
     backup.mark_ended();
     assert!(backup.start_if_waiting());
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_a_user_nor_a_grantee_reads_files_before_the_self_test() {
+    let machine = Machine::new();
+    let server = server(&machine);
+    grant(&machine, "bob", "/srv/photos");
+    *server.terms() = terms("restore");
+    machine.files.set_system(System::MacOs);
+    for user in ["1000", "1001"] {
+        let answer = Box::pin(server.answer(&mut caller(user), Request::Files(FileRequest::Snapshots))).await;
+        assert!(answer.is_err_and(|failure| failure.message.contains("self-test")), "{user}");
+    }
 }
