@@ -132,9 +132,13 @@ fn recovery_after_ransomware_is_stopped_at_each_question_and_stage_and_continues
     let line = recovery_line(&home);
     let run = || Run::start(&home, "");
 
+    let (code, said) = Run::start(&home, "mkdir /var/lib/nuthatch-orchestrator").end();
+    assert!(code == 1 && said.contains("is a backup server"), "{said}");
+    spare.sh("rmdir /var/lib/nuthatch-orchestrator");
+
     run().kill_at("Paste the line");
     run().answer("Paste the line", &line).interrupt_at(FOLDER);
-    run().answer(FOLDER, "/back").kill_at(WORDS);
+    run().answer(FOLDER, "/home").answer("/home is in use", "/back").kill_at(WORDS);
     run().answer(WORDS, &home.words).interrupt_at("Continue?");
     run().answer(WORDS, &home.words).answer("Continue?", "y").kill_at("This machine is now");
     run().interrupt_at(LAST_GOOD);

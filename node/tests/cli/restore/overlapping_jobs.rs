@@ -10,7 +10,7 @@ use crate::{
         agent::eventually,
         fleet::{Fleet, Node, nuthatch, put, run},
         host::split_line,
-        trees::restored_path,
+        trees::{files_below, restored_path},
     },
     web::fleet_page::Web,
 };
@@ -40,15 +40,22 @@ fn folder_is_whole_by_every_way_of_restoring() {
 
     command_adds_the_other_job(&fleet, &main);
     page_adds_the_other_job(&fleet, &hourly);
-    order_adds_the_other_job(&fleet);
+    order_adds_the_other_job(&fleet, main.as_str().unwrap());
 
     // The newest snapshot has excluded the poster, but `main` would store it again.
     let poster = fleet.file("source/work/art/poster.psd");
     fleet.client("a", &["snapshot", "rewrite", "--remove", &poster, "--yes"]).fails(1, "invalid", &["still exists"]);
 
-    let recovered = recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
-    assert_eq!(recovered["cautions"], json!([]));
-    assert_whole(&restored_path(&fleet.path("source/work"), &fleet.path("back")));
+    // A directory is in the way of the first job's file, and the success of the second job must not hide that.
+    let restored = restored_path(&fleet.path("source/work"), &fleet.path("back"));
+    put(&restored.join("note/obstacle"), "");
+    let args = ["--to", &fleet.file("back"), "--overwrite", "if-changed", "--yes"];
+    let stuck = recover(&fleet, "new", &kit, &args);
+    assert_eq!((stuck.code, &stuck.json()["restored"][1]["problems"]), (3, &json!(0)), "{stuck:?}");
+    fs::remove_dir_all(restored.join("note")).unwrap();
+
+    assert_eq!(recover(&fleet, "new", &kit, &args).well()["cautions"], json!([]));
+    assert_whole(&restored);
 }
 
 fn command_adds_the_other_job(fleet: &Fleet, main: &serde_json::Value) {
@@ -111,12 +118,23 @@ fn page_adds_the_other_job(fleet: &Fleet, hourly: &str) {
     assert_whole(preview.between("<dd class=\"mono path\">", "<").as_ref());
 }
 
-fn order_adds_the_other_job(fleet: &Fleet) {
+fn order_adds_the_other_job(fleet: &Fleet, main: &str) {
     let config = fleet.path("a.toml");
     let base = fleet.path("restores");
     let data = fleet.path("a");
     put(&config, &format!("data_dir = {data:?}\nroles = [\"client\"]\n[client]\nrestore_dir = {base:?}\n"));
+    let order = || fleet.operator(&["order", "restore", "a", &fleet.file("source/work"), "--wait", "2m"]);
+
+    // The order fails while the other job's snapshot cannot be read.
+    let objects = files_below(&fleet.path("storage/objects"));
+    let commit = objects.iter().find(|path| path.to_str().unwrap().contains(main)).unwrap();
+    fs::rename(commit, fleet.path("lost")).unwrap();
+    fs::remove_dir_all(data.join("cache")).unwrap();
     let _agent = Node::start(&config, &["client "]);
-    let done = fleet.operator(&["order", "restore", "a", &fleet.file("source/work"), "--wait", "2m"]).well();
+    let lacking = order();
+    assert_eq!((lacking.code, &lacking.json()["failed"]), (1, &json!(1)), "{lacking:?}");
+    fs::rename(fleet.path("lost"), commit).unwrap();
+
+    let done = order().well();
     assert_whole(&base.join(done["restore"]["directory"].as_str().unwrap()).join("work"));
 }

@@ -7,6 +7,9 @@
 
 mod folders;
 mod survey;
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests;
 pub mod unplaced;
 
 use std::{
