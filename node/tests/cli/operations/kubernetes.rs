@@ -4,9 +4,13 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::support::{
-    fleet::{Done, Fleet, Node, put, run},
-    host::reserve_port,
+use crate::{
+    backup::deduplication::objects,
+    emergencies::recovery_kits::words,
+    support::{
+        fleet::{Done, Fleet, Node, put, run},
+        host::reserve_port,
+    },
 };
 
 /// Starts a node that an admin reaches only through its tunnel, and returns it with its public address.
@@ -76,9 +80,14 @@ fn runs_with_borrowed_keys_are_one_client_whose_keys_never_change() {
     fleet.assert_restored("source", "back");
 
     in_pod(&fleet, "third", &["separate", "--name", "other", "--yes"]).fails(1, "invalid", &["would not last"]);
+    in_pod(&fleet, "third", &["key", "rotate", "--yes"]).fails(1, "invalid", &["would not last"]);
+    let kit = words(&fleet, "volume");
+    fleet.typing("third", &["key", "check"], &kit).fails(1, "invalid", &["would not last"]);
     assert_eq!(fs::read(fleet.path("volume/client")).unwrap(), keys);
     fleet.enroll("laptop", &token).well();
     in_pod(&fleet, "laptop", &["backup"]).fails(2, "usage", &["empty data directory"]);
+    let mut with_other_keys = fleet.client_command("first", &["backup", "--json"]);
+    run(with_other_keys.env("NUTHATCH_KEYS_FILE", fleet.path("laptop/client"))).fails(2, "usage", &["not copied from"]);
 
     // A check counts if it covers all snapshots, and it does not hide the failed backup of another pod.
     fs::remove_dir_all(&source).unwrap();
@@ -95,6 +104,13 @@ fn runs_with_borrowed_keys_are_one_client_whose_keys_never_change() {
 
     fleet.client("volume", &["verify"]).well();
     assert_eq!(shown()["health"], "failing", "the directory that has enrolled knows of no backup either");
+
+    let passed_checks = shown()["passed_checks"].take();
+    for pack in objects(&fleet, "/pack/") {
+        fs::remove_file(pack).unwrap();
+    }
+    assert_eq!(in_pod(&fleet, "sixth", &["verify", "--read-data"]).code, 1);
+    assert_eq!(shown()["passed_checks"], passed_checks, "a check that has found damage does not count");
 
     let repeated = fleet.operator(&["domain", "create", "laptops"]).json();
     assert_eq!((&repeated["code"], &repeated["exists"]), (&json!("invalid"), &json!(true)));
