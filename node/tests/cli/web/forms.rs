@@ -40,6 +40,7 @@ pub(super) fn a_limited_role_is_refused_and_gets_the_complete_command(fleet: &Fl
             ("/fleet/a/settings", settings("/b", "manual", "save")),
             ("/fleet/a", vec![("action", "rename"), ("name", "c")]),
             ("/fleet/a/holds", Vec::new()),
+            ("/fleet/a/lockout", vec![("certificate", "1")]),
             ("/fleet/a/recovery", Vec::new()),
             ("/fleet/a/kit", Vec::new()),
             ("/alerts/targets", MAIL.to_vec()),
@@ -47,6 +48,7 @@ pub(super) fn a_limited_role_is_refused_and_gets_the_complete_command(fleet: &Fl
             ("/alerts/remove", vec![("name", "old")]),
             ("/storage/copy", vec![("name", "usb"), ("dir", &*disk), ("any_dir", "on")]),
             ("/storage/sheet", Vec::new()),
+            ("/storage/free", vec![("action", "prune")]),
         ] {
             assert_eq!(web.post(path, &form).status, 403, "{path}");
         }

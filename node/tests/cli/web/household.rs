@@ -92,6 +92,7 @@ fn the_page_reads_only_the_granted_folders_and_only_while_it_is_unlocked() {
     home.download(session, &snapshot, "source/photos/cat.txt").is(403, ASKS);
     assert_eq!(service.send("GET /fleet/c/restore", unlocked, "").is(303, &[]).header("location"), "/restore");
     service.send("GET /fleet/laptop/restore", unlocked, "").is(200, &["Open My backups on laptop"]);
+    service.send("POST /fleet/c/lockout", unlocked, "at=&certificate=1").is(400, &["can take over the server"]);
     home.download(unlocked, &snapshot, "source/photos/cat.txt").is(200, &["a cat"]);
     home.download(unlocked, &snapshot, "source/work/letters/tax.txt").is(200, &["a letter"]);
 

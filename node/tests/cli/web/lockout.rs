@@ -53,6 +53,7 @@ fn one_button_locks_a_machine_out_and_its_line_brings_back_the_good_state() {
     let restore = command.trim_start_matches("nuthatch ").replace("restored", &fleet.file("by-command"));
     fleet.client("desk", &split_line(&restore)).well();
     fleet.assert_restored("source", "by-command");
+    service.send("POST /fleet/desk/holds", unlocked, "through=0").is(409, &["Nothing was released"]);
     let snapshots = service.send("GET /fleet/desk/snapshots", unlocked, "").is(200, &[">Held<"]);
     let newest = snapshots.between("/restore?snapshot=", "\"");
     let warnings = ["This snapshot is from after that loss", "restore nothing on it"];

@@ -142,7 +142,11 @@ fn a_name_counts_only_beside_the_password_that_the_proxy_alone_knows() {
     let settings = fleet.path("web/web.toml");
     put(&settings, &format!("{}proxy_login = true\n", std::fs::read_to_string(&settings).unwrap()));
     let service = Service::start(&fleet);
-    Visitor { password: PASSWORD, ..Visitor::new(&service, ADA) }.send("GET /fleet", "").is(400, &["32 characters"]);
+    // The second request would pass if the first had left its password as the accepted one.
+    let with_shared_password = Visitor { password: PASSWORD, ..Visitor::new(&service, ADA) };
+    for _ in 0..2 {
+        with_shared_password.send("GET /fleet", "").is(400, &["32 characters"]);
+    }
     drop(service);
     let turn_on =
         |password: &str| init(&fleet, &["--proxy-login", "--password-file", &password_file(&fleet, password)]);

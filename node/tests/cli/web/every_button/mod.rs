@@ -189,7 +189,9 @@ fn the_server_is_rebuilt(home: &mut Home) {
     assert!(!desk.contains("value=\"verify\"") && !desk.contains("value=\"backup\""), "{desk}");
     let storage = text_of(&home.await_page("/storage", &["--adopt", "must wait"]));
     assert!(!storage.contains("copy run") && !storage.contains("turn pruning on"), "{storage}");
-    home.visitor.post("/storage/free", "action=enable").is(400, &["must wait"]);
+    for form in ["action=enable", "action=prune"] {
+        home.visitor.post("/storage/free", form).is(400, &["must wait"]);
+    }
     home.household.machine("laptop").json("backup");
     assert!(!text_of(&home.await_page("/fleet", &["Replace desk"])).contains("Replace laptop"));
 
