@@ -207,7 +207,8 @@ fn recovery_puts_folders_on_their_own_disk_and_spares_the_new_system() {
     // The new folder's disk has no space for the homes.
     let small_root = "mkdir /small; mount -t tmpfs -o size=200k,mode=755 none /small";
     let copied = format!("{small_root}; echo $$ >/pid; nuthatch recover && cp -a /small/back /back; exit");
-    let run = Run::start(&home, &copied).answer("In which folder should it continue? [/recovered]", "/small/back");
+    let run = Run::start(&home, &copied).answer("In which folder should it continue? [/recovered]", "/");
+    let run = run.answer("That would mix the old system", "/small/back");
     let (code, said) = run.answer(IN_PLACE, "y").answer(START, "n").end();
     assert!(code == 0 && said.contains("/settings cannot be put back") && !said.contains("too small"), "{said}");
     assert!(said.contains(" files to /home") && !said.contains("UTC: 0 files"), "{said}");

@@ -130,6 +130,11 @@ fn setup_and_enroll_are_enough_for_a_scheduled_backup() {
     site.run("setup https://127.0.0.1:1/bucket").fails(1, "invalid", &["another storage"]);
     assert_eq!(site.run("snapshot retention a").well()["snapshots"].as_array().unwrap().len(), 1);
 
+    // A takeover would replace the keys of an enrolled server, or lock out a machine that is running.
+    let takeover = "setup --kit-file kit --client a --json";
+    run(&mut site.command(takeover)).fails(1, "invalid", &["needs no words"]);
+    run(site.command(takeover).env("NUTHATCH_DATA_DIR", site.path("other"))).fails(1, "invalid", &["is connected"]);
+
     kill_process(Pid::from_child(&server.0), Signal::TERM).unwrap();
     server.0.wait().unwrap();
     let start = format!("`nuthatch setup --home {}` starts it again", shell_word(&site.path("home").to_string_lossy()));
