@@ -81,7 +81,7 @@ platforms:
 bench:
     cargo bench -p benches
 
-# Beside restic, rustic, borg and vykar, as far as they are installed: `just compare --seeds 1-3`.
+# Beside restic, rustic, borg, vykar and bupstash, as far as they are installed: `just compare --seeds 1-3`.
 compare *ARGS:
     cargo build --profile dist -p node
     cargo run --profile dist -p benches --bin compare -- {{ARGS}}
@@ -91,6 +91,15 @@ compare-prune *ARGS: (compare "--prune 30 --tools nuthatch,restic" ARGS)
 
 # Old, large and distant backups beside restic: `just distant aged transfer --against PROGRAM`.
 distant *ARGS: (compare "distant" ARGS)
+
+# What daily backups of real databases, an image and Linux's source store; needs root: `just churn sqlite --against PROGRAM`.
+churn *ARGS: (compare "churn" ARGS)
+
+# First backups with empty page caches; needs root: `just cold linux --rounds 3`.
+cold *ARGS: (compare "cold" ARGS)
+
+# The processor time of four jobs on a changing file of 100 MB, and on one of 1 GB.
+scaling *ARGS: (compare "scaling" ARGS)
 
 # The rounds of a copy beside `rclone copy`: `just compare-copy --s3 URL --bucket NAME`.
 compare-copy *ARGS: (compare "--copy" ARGS)

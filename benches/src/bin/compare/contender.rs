@@ -1,14 +1,13 @@
 //! Contenders: the backup programs under comparison, each with its own repository.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     process::Command,
 };
 
 use benches::error::BenchError;
 
-use crate::{nuthatch::Nuthatch, peers, remote::Remote, round::Round, tree};
+use crate::{lineup::Releases, nuthatch::Nuthatch, peers, remote::Remote, tree};
 
 /// A program that may be installed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -26,11 +25,13 @@ pub enum Tool {
     Borg,
     /// Vykar, with zstd at level 3.
     Vykar,
+    /// bupstash.
+    Bupstash,
 }
 
 impl Tool {
     /// This project's own program, and its peers.
-    pub const ALL: [Self; 5] = [Self::Nuthatch, Self::Restic, Self::Rustic, Self::Borg, Self::Vykar];
+    pub const ALL: [Self; 6] = [Self::Nuthatch, Self::Restic, Self::Rustic, Self::Borg, Self::Vykar, Self::Bupstash];
 
     /// The name of the tool and its command.
     pub const fn name(self) -> &'static str {
@@ -41,6 +42,7 @@ impl Tool {
             Self::Rustic => "rustic",
             Self::Borg => "borg",
             Self::Vykar => "vykar",
+            Self::Bupstash => "bupstash",
         }
     }
 
@@ -68,21 +70,26 @@ impl Tool {
         (!said.is_empty()).then_some(said)
     }
 
-    /// Makes an empty repository in the round's directory or storage.
-    pub fn open(self, round: &Round<'_>) -> Result<Box<dyn Contender>, BenchError> {
-        let work = &round.work.join(self.name());
-        fs::create_dir_all(work).map_err(|error| BenchError::about("make", work, &error))?;
-        let remote = round.remote.as_ref().map(|remote| remote.below(self.name()));
+    /// Makes an empty repository below `parent`, or below `remote`. Nuthatch gets so many orchestrators.
+    pub fn open(
+        self,
+        parent: &Path,
+        releases: &Releases,
+        orchestrators: usize,
+        remote: Option<&Remote>,
+    ) -> Result<Box<dyn Contender>, BenchError> {
+        let work = &parent.join(self.name());
+        tree::make_directory(work)?;
+        let remote = remote.map(|remote| remote.below(self.name()));
         Ok(match self {
-            Self::Nuthatch => Box::new(Nuthatch::open(work, round.nuthatch, round.orchestrators, remote)?),
-            Self::Earlier => {
-                let program = round.earlier.ok_or_else(|| BenchError("--against must name a program".into()))?;
-                Box::new(Nuthatch::open(work, program, round.orchestrators, remote)?)
+            Self::Nuthatch | Self::Earlier => {
+                Box::new(Nuthatch::open(work, &releases.of(self)?, orchestrators, remote)?)
             }
             Self::Restic => Box::new(peers::restic(work, remote)?),
             Self::Rustic => Box::new(peers::rustic(work)?),
             Self::Borg => Box::new(peers::borg(work)?),
             Self::Vykar => Box::new(peers::vykar(work, remote)?),
+            Self::Bupstash => Box::new(peers::bupstash(work)?),
         })
     }
 }

@@ -12,12 +12,15 @@
 )]
 
 mod busy;
+mod churn;
+mod cold;
 mod contender;
 mod copy;
 mod corpus;
 mod costs;
 mod distant;
 mod idle;
+mod lineup;
 mod measure;
 mod nuthatch;
 mod peers;
@@ -25,23 +28,22 @@ mod prune;
 mod remote;
 mod report;
 mod round;
+mod scaling;
 mod sftp;
+mod source_cache;
 mod tree;
+mod volume;
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::ExitCode,
-    time::Duration,
-};
+use std::{path::PathBuf, process::ExitCode, time::Duration};
 
-use benches::{error::BenchError, node::beside, target};
+use benches::{error::BenchError, target};
 use clap::Parser;
 use serde_json::{Value, json};
 
 use self::{
     contender::Tool,
     corpus::Part,
+    lineup::Releases,
     remote::{Remote, RemoteArguments},
     round::{Phase, Round, Taken},
 };
@@ -85,12 +87,8 @@ struct Arguments {
     /// Who takes part. Default: all that are installed.
     #[arg(long, value_delimiter = ',')]
     tools: Vec<Tool>,
-    /// The program of this project. Default: the one that was built with this one.
-    #[arg(long, value_name = "FILE")]
-    nuthatch: Option<PathBuf>,
-    /// Also measure this program of an earlier release, with a cluster of its own.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["prune", "idle", "copy"])]
-    against: Option<PathBuf>,
+    #[command(flatten)]
+    releases: Releases,
     /// The number of orchestrators in Nuthatch's cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=nuthatch::ORCHESTRATORS.len() as i64))]
     orchestrators: u8,
@@ -106,14 +104,14 @@ struct Arguments {
     #[command(flatten)]
     remote: RemoteArguments,
     /// Time forget and prune instead, on a history of so many snapshots of which three stay. It needs --s3.
-    #[arg(long, value_name = "SNAPSHOTS", requires = "s3", value_parser = clap::value_parser!(u64).range(prune::KEPT + 1..))]
+    #[arg(long, value_name = "SNAPSHOTS", requires = "s3", conflicts_with = "against", value_parser = clap::value_parser!(u64).range(prune::KEPT + 1..))]
     prune: Option<u64>,
     /// Measure the CPU time of idle orchestrators instead, for so many seconds: one alone, and each of three.
     /// Then time a fail-over.
-    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["prune", "parts", "tools", "orchestrators"], value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["prune", "against", "parts", "tools", "orchestrators"], value_parser = clap::value_parser!(u64).range(1..=3600))]
     idle: Option<u64>,
     /// Time the rounds of a copy beside `rclone copy` instead, from the built-in storage to the server of --s3.
-    #[arg(long, requires = "s3", conflicts_with_all = ["prune", "parts", "tools", "idle"])]
+    #[arg(long, requires = "s3", conflicts_with_all = ["prune", "against", "parts", "tools", "idle"])]
     copy: bool,
     /// With --copy, measure the leader's time and memory for so many tiny objects, and for a tenth of them.
     #[arg(long, value_name = "COUNT", requires = "copy", conflicts_with_all = ["scale", "orchestrators"], value_parser = clap::value_parser!(u64).range(10..))]
@@ -130,6 +128,9 @@ struct Arguments {
 #[derive(Debug, clap::Subcommand)]
 enum Mode {
     Distant(distant::Arguments),
+    Churn(churn::Arguments),
+    Cold(cold::Arguments),
+    Scaling(scaling::Arguments),
 }
 
 impl Arguments {
@@ -173,49 +174,34 @@ fn main() -> ExitCode {
 }
 
 fn compare(arguments: &Arguments) -> Result<(), BenchError> {
-    if let Some(Mode::Distant(arguments)) = &arguments.mode {
-        return distant::run(arguments);
+    match &arguments.mode {
+        Some(Mode::Distant(arguments)) => return distant::run(arguments),
+        Some(Mode::Churn(arguments)) => return churn::run(arguments),
+        Some(Mode::Cold(arguments)) => return cold::run(arguments),
+        Some(Mode::Scaling(arguments)) => return scaling::run(arguments),
+        None => {}
     }
-    let nuthatch = arguments.nuthatch.clone().map_or_else(beside, Ok)?;
     let remote = arguments.remote.open()?;
-    let all_tools = if arguments.is_solo() { &[Tool::Nuthatch][..] } else { &Tool::ALL[..] };
-    let asked = if arguments.tools.is_empty() { all_tools } else { &arguments.tools[..] };
+    let asked = if arguments.is_solo() { &[Tool::Nuthatch][..] } else { &arguments.tools[..] };
     let mut tools = Vec::new();
     let mut versions = serde_json::Map::new();
-    for tool in asked {
-        match tool.version(&nuthatch) {
-            Some(_) if remote.is_some() && !tool.speaks_s3() => eprintln!("{} does not store in S3", tool.name()),
-            Some(_) if arguments.prune.is_some() && !tool.prunes() => {
-                eprintln!("{} is left out of --prune", tool.name())
-            }
-            Some(version) => {
-                eprintln!("{version}");
-                versions.insert(tool.name().into(), version.into());
-                tools.push(*tool);
-            }
-            None if *tool == Tool::Nuthatch => {
-                return Err(BenchError(format!(
-                    "{} does not run: build it with `cargo build --profile dist -p node`, or name another with --nuthatch",
-                    nuthatch.display()
-                )));
-            }
-            None if arguments.tools.is_empty() => eprintln!("{} is not installed, and is left out", tool.name()),
-            None => return Err(BenchError(format!("{} is not installed", tool.name()))),
+    for (tool, version) in lineup::installed(asked, &arguments.releases)? {
+        if remote.is_some() && !tool.speaks_s3() {
+            eprintln!("{} does not store in S3", tool.name());
+        } else if arguments.prune.is_some() && !tool.prunes() {
+            eprintln!("{} is left out of --prune", tool.name());
+        } else {
+            eprintln!("{version}");
+            versions.insert(tool.name().into(), version.into());
+            tools.push(tool);
         }
-    }
-    if let Some(earlier) = &arguments.against {
-        let version = Tool::Earlier.version(earlier);
-        let version = version.ok_or_else(|| BenchError(format!("{} does not run", earlier.display())))?;
-        eprintln!("{version}");
-        versions.insert(Tool::Earlier.name().into(), version.into());
-        tools.push(Tool::Earlier);
     }
     let load = measure::load();
     let busy = if load > LOAD_IDLE { ": this machine is busy, and the figures will show it" } else { "" };
     eprintln!("load average at the start: {load:.2}{busy}");
 
     if arguments.is_solo() {
-        let targets = rounds(arguments, &tools, &nuthatch, remote.as_ref(), |round| match *arguments {
+        let targets = rounds(arguments, &tools, remote.as_ref(), |round| match *arguments {
             Arguments { idle: Some(seconds), .. } => idle::run(round, seconds),
             Arguments { sftp: Some(millis), .. } => sftp::beside_rclone(round, Duration::from_millis(millis)),
             Arguments { objects: Some(objects), .. } => copy::many_objects(round, objects),
@@ -226,12 +212,12 @@ fn compare(arguments: &Arguments) -> Result<(), BenchError> {
         return Ok(());
     }
     if let Some(snapshots) = arguments.prune {
-        let all = rounds(arguments, &tools, &nuthatch, remote.as_ref(), |round| prune::run(round, snapshots))?;
+        let all = rounds(arguments, &tools, remote.as_ref(), |round| prune::run(round, snapshots))?;
         let object = json!({ "versions": versions, "load_at_start": load, "scale": arguments.scale, "pruned": all });
         println!("{}", if arguments.json { object.to_string() } else { prune::text(&all) });
         return Ok(());
     }
-    let all = rounds(arguments, &tools, &nuthatch, remote.as_ref(), |round| round.run(&mut print_progress))?;
+    let all = rounds(arguments, &tools, remote.as_ref(), |round| round.run(&mut print_progress))?;
     let parts: Vec<String> = arguments.parts.iter().map(Part::to_string).collect();
     if arguments.json {
         let mut object =
@@ -267,19 +253,17 @@ fn print_progress(taken: &Taken) {
 fn rounds<T>(
     arguments: &Arguments,
     tools: &[Tool],
-    nuthatch: &Path,
     remote: Option<&Remote>,
     run: impl Fn(&Round<'_>) -> Result<Vec<T>, BenchError>,
 ) -> Result<Vec<T>, BenchError> {
     let parent = arguments.work_dir.clone().unwrap_or_else(std::env::temp_dir);
     let mut all = Vec::new();
     let mut kept = Vec::new();
+    let nuthatch = &arguments.releases.of(Tool::Nuthatch)?;
     let parts = if arguments.is_solo() { &[Part::Tree][..] } else { &arguments.parts[..] };
     for (turn, seed) in arguments.seeds.0.iter().enumerate() {
         for part in parts {
-            let made = fs::create_dir_all(&parent)
-                .and_then(|()| tempfile::Builder::new().prefix("nuthatch-compare-").tempdir_in(&parent));
-            let work = made.map_err(|error| BenchError::about("work in", &parent, &error))?;
+            let work = tree::temporary_directory(&parent)?;
             let mut tools = tools.to_vec();
             if !tools.is_empty() {
                 let first = turn % tools.len();
@@ -293,7 +277,7 @@ fn rounds<T>(
                 part: *part,
                 tools: &tools,
                 nuthatch,
-                earlier: arguments.against.as_deref(),
+                releases: &arguments.releases,
                 orchestrators: arguments.orchestrators.into(),
                 busy_loops: arguments.busy,
                 last_phase: arguments.last_phase,

@@ -20,6 +20,15 @@ use wait4::Wait4 as _;
 const LOG_LINES: usize = 5;
 /// The time between two samples of a watched process.
 const WATCH_INTERVAL: Duration = Duration::from_millis(10);
+/// The leader has finished when it has been idle for this long. Its jobs look for work about every two seconds.
+const QUIET: Duration = Duration::from_secs(3);
+const QUIET_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The CPU time in one such interval above which a server is busy.
+const IDLE_CPU_SECONDS_MAX: f64 = 0.045;
+/// A leader that is busy for this long after the set-up is stuck.
+pub const LEADER_TIMEOUT: Duration = Duration::from_secs(300);
+/// Nuthatch expects a younger file to change again while it is read.
+pub const EDIT_AGE: Duration = Duration::from_secs(6);
 
 /// The resource usage of a finished process.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
@@ -46,6 +55,16 @@ pub fn run(mut command: Command, log: &Path) -> Result<Usage, BenchError> {
     let cpu_seconds = (ended.rusage.utime + ended.rusage.stime).as_secs_f64();
     let page_faults = process::page_faults_of_children().saturating_sub(faults_before);
     Ok(Usage { seconds, cpu_seconds, peak_bytes: ended.rusage.maxrss, page_faults })
+}
+
+/// Runs a command that is not measured and must succeed, and returns its standard output.
+pub fn output(mut command: Command) -> Result<String, BenchError> {
+    let output = command.output().map_err(|error| cannot_run(&command, &error))?;
+    if !output.status.success() {
+        let errors = String::from_utf8_lossy(if output.stderr.is_empty() { &output.stdout } else { &output.stderr });
+        return Err(failure_quoting(&command, output.status, &errors));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// How a watched command ended.
@@ -105,7 +124,10 @@ fn cannot_run(command: &Command, error: &io::Error) -> BenchError {
 }
 
 fn failure(command: &Command, status: ExitStatus, log: &Path) -> BenchError {
-    let log = fs::read_to_string(log).unwrap_or_default();
+    failure_quoting(command, status, &fs::read_to_string(log).unwrap_or_default())
+}
+
+fn failure_quoting(command: &Command, status: ExitStatus, log: &str) -> BenchError {
     let lines: Vec<&str> = log.lines().collect();
     let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n  ");
     BenchError(format!("{} failed ({status}):\n  {last}", shown(command)))
@@ -150,6 +172,31 @@ pub fn standing(processes: &[u32]) -> Standing {
         sum.cpu_seconds += ticks as f64 / rustix::param::clock_ticks_per_second() as f64;
     }
     sum
+}
+
+/// Waits until no server uses the processor, and the counter `progress` stands still.
+pub fn await_quiet(servers: &[u32], timeout: Duration, progress: impl Fn() -> u64) -> Result<(), BenchError> {
+    let cpu_seconds = || -> Vec<f64> { servers.iter().map(|server| standing(&[*server]).cpu_seconds).collect() };
+    let began = Instant::now();
+    let mut busy_at = began;
+    while !servers.is_empty() && busy_at.elapsed() < QUIET {
+        if began.elapsed() > timeout + QUIET {
+            return Err(BenchError(format!("the leader is still busy after {} s", timeout.as_secs())));
+        }
+        let progress_before = progress();
+        let cpu_before = cpu_seconds();
+        std::thread::sleep(QUIET_POLL_INTERVAL);
+        let is_busy = cpu_seconds().iter().zip(cpu_before).any(|(now, before)| now - before > IDLE_CPU_SECONDS_MAX);
+        if is_busy || progress() != progress_before {
+            busy_at = Instant::now();
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the leaders among these servers have published, attested and compared what the backups have stored.
+pub fn await_leaders(servers: &[u32]) -> Result<(), BenchError> {
+    await_quiet(servers, LEADER_TIMEOUT, || 0)
 }
 
 /// Flushes pending writes and lets fresh timestamps age, so that all contenders start a phase in the same state.

@@ -30,6 +30,14 @@ pub const ORCHESTRATORS: [&str; 3] = ["a", "b", "c"];
 pub const CLIENT: &str = "client";
 /// A cluster that has no new leader after this long is broken.
 const FAIL_OVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// No benchmark makes more snapshots.
+pub const SNAPSHOTS_MAX: u64 = 1000;
+
+/// A program of Nuthatch, and the setting with which it creates its domain.
+pub struct Release {
+    pub program: PathBuf,
+    pub compression: Option<String>,
+}
 
 /// A cluster, and one client of it.
 pub struct Nuthatch {
@@ -45,9 +53,14 @@ pub struct Nuthatch {
 
 impl Nuthatch {
     /// Starts a cluster of so many orchestrators, and enrolls the client.
-    pub fn open(work: &Path, program: &Path, orchestrators: usize, remote: Option<Remote>) -> Result<Self, BenchError> {
+    pub fn open(
+        work: &Path,
+        release: &Release,
+        orchestrators: usize,
+        remote: Option<Remote>,
+    ) -> Result<Self, BenchError> {
         fs::create_dir_all(work).map_err(|error| BenchError::about("make", work, &error))?;
-        let mut cluster = Self::without_nodes(work, program, remote);
+        let mut cluster = Self::without_nodes(work, &release.program, remote);
         let mut adopted = Vec::new();
         for name in ORCHESTRATORS.into_iter().take(orchestrators) {
             let [address, code] = cluster.orchestrator(name, "127.0.0.1:0")?;
@@ -72,7 +85,11 @@ impl Nuthatch {
         cluster.operator(
             &[&storage[..], &["--access-key-file", "access-key", "--secret-key-file", "secret-key"]].concat(),
         )?;
-        cluster.operator(&["domain", "create", "bench", "--storage", "main"])?;
+        let mut create_domain = vec!["domain", "create", "bench", "--storage", "main"];
+        if let Some(compression) = &release.compression {
+            create_domain.extend(["--compression", compression]);
+        }
+        cluster.operator(&create_domain)?;
         cluster.enroll(CLIENT)?;
         Ok(cluster)
     }
@@ -100,6 +117,11 @@ impl Nuthatch {
             self.orchestrator(name, &address)?;
         }
         Ok(())
+    }
+
+    /// The process ids of the orchestrators, without the storage.
+    pub fn orchestrators(&self) -> Vec<u32> {
+        self.nodes.iter().take(self.addresses.len()).map(Node::id).collect()
     }
 
     /// The directory of the client's cache.

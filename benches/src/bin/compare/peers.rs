@@ -14,6 +14,7 @@ use crate::{
     measure,
     prune::{KEPT, MAX_UNUSED},
     remote::Remote,
+    tree,
 };
 
 const PASSWORD: &str = "benchmark";
@@ -127,6 +128,33 @@ pub fn vykar(work: &Path, remote: Option<Remote>) -> Result<Peer, BenchError> {
     };
     let init = words_of("init");
     Peer { program: "vykar", work: work.into(), environment, words, remote }.initialised(&init)
+}
+
+/// A bupstash repository, at its default compression. Its send log lies in its cache, so no other repository shares it.
+pub fn bupstash(work: &Path) -> Result<Peer, BenchError> {
+    let key = text(&work.join("key"));
+    let cache = work.join("cache");
+    tree::make_directory(&cache)?;
+    let environment = vec![
+        ("BUPSTASH_REPOSITORY", text(&work.join("repository"))),
+        ("BUPSTASH_KEY", key.clone()),
+        ("BUPSTASH_SEND_LOG", text(&cache.join("send-log"))),
+        ("BUPSTASH_QUERY_CACHE", text(&cache.join("queries"))),
+    ];
+    let new_key = words(&["new-key", "-o", &key]);
+    let words = Words {
+        backup: |_, source, label| words(&["put", "-q", &format!("label={label}"), &text(source)]),
+        restore: |_, _, label, target| {
+            words(&["restore", "-q", "--ownership", "--into", &text(target), &format!("label={label}")])
+        },
+        forget_and_prune: None,
+        direct: true,
+    };
+    let peer = Peer { program: "bupstash", work: work.into(), environment, words, remote: None };
+    // Its `init` refuses a directory that exists.
+    measure::output(peer.command(&new_key))?;
+    measure::output(peer.command(&words_of("init")))?;
+    Ok(peer)
 }
 
 fn text(path: &Path) -> String {

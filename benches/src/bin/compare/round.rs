@@ -18,7 +18,9 @@ use crate::{
     busy,
     contender::{Contender, Tool},
     corpus::{self, Part},
+    lineup::Releases,
     measure::{self, Standing, Usage},
+    nuthatch::Release,
     remote::Remote,
     tree,
 };
@@ -77,9 +79,9 @@ pub struct Round<'a> {
     /// The contenders, in running order.
     pub tools: &'a [Tool],
     /// This project's program.
-    pub nuthatch: &'a Path,
-    /// The program of an earlier release.
-    pub earlier: Option<&'a Path>,
+    pub nuthatch: &'a Release,
+    /// That program and an earlier one.
+    pub releases: &'a Releases,
     /// The size of Nuthatch's cluster.
     pub orchestrators: usize,
     /// The number of busy loops beside each measured command.
@@ -113,7 +115,6 @@ impl Round<'_> {
             if phase == Phase::Edited {
                 corpus::edit(self.part, &source, self.seed).map_err(at_source)?;
             }
-            tree::warm(&source).map_err(at_source)?;
             measure::settle(matches!(phase, Phase::First | Phase::Edited));
             if phase == Phase::Restore {
                 all.push(self.copy(&source)?);
@@ -133,7 +134,8 @@ impl Round<'_> {
 
     /// Makes an empty repository for each tool.
     pub fn contenders(&self) -> Result<Vec<Named>, BenchError> {
-        self.tools.iter().map(|tool| Ok((tool.name(), tool.open(self)?))).collect()
+        let open = |tool: &Tool| tool.open(self.work, self.releases, self.orchestrators, self.remote.as_ref());
+        self.tools.iter().map(|tool| Ok((tool.name(), open(tool)?))).collect()
     }
 
     fn measure(
@@ -148,6 +150,8 @@ impl Round<'_> {
         if phase == Phase::Second && second.is_none() {
             return Ok(None);
         }
+        // Borg evicts the files that it has read from the page cache.
+        tree::warm(source)?;
         measure::settle(false);
         let before = measure::standing(&contender.servers());
         let usage = if phase == Phase::Restore {
@@ -172,6 +176,7 @@ impl Round<'_> {
         let target = self.target("cp")?;
         let mut command = Command::new("cp");
         command.arg("-a").arg(source).arg(target.join("copy"));
+        tree::warm(source)?;
         measure::settle(false);
         let log = self.work.join("cp.log");
         let usage = busy::beside_loops(self.busy_loops, || measure::run_to_disk(command, &log, &target))?;

@@ -69,7 +69,7 @@ pub fn beside_rclone(round: &Round<'_>, round_trip: Duration) -> Result<Vec<Targ
     let bytes = data_bytes(&repository)?;
 
     let rclone = far.time_rclone(&repository)?;
-    let (nuthatch, setup) = far.time_nuthatch(&cluster, round.nuthatch, &work.join("home"))?;
+    let (nuthatch, setup) = far.time_nuthatch(&cluster, &round.nuthatch.program, &work.join("home"))?;
     for copy in ["rclone", "nuthatch/nuthatch-copy/buckets/nuthatch/repository"] {
         let copied = data_bytes(&far.home.join(copy))?;
         if copied < bytes {

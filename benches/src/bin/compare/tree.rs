@@ -6,7 +6,30 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use benches::error::BenchError;
+use tempfile::TempDir;
+
 const MIB: usize = 1 << 20;
+
+/// Makes a directory and its parents, unless they exist.
+pub fn make_directory(path: &Path) -> Result<(), BenchError> {
+    fs::create_dir_all(path).map_err(|error| BenchError::about("make", path, &error))
+}
+
+/// Makes a directory with an absolute path below `parent`, which is removed on drop.
+pub fn temporary_directory(parent: &Path) -> Result<TempDir, BenchError> {
+    fs::create_dir_all(parent)
+        .and_then(|()| tempfile::Builder::new().prefix("nuthatch-compare-").tempdir_in(parent.canonicalize()?))
+        .map_err(|error| BenchError::about("work in", parent, &error))
+}
+
+/// Removes a directory with its contents, if it exists.
+pub fn remove(directory: &Path) -> Result<(), BenchError> {
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(BenchError::about("remove", directory, &error)),
+        _ => Ok(()),
+    }
+}
 
 /// The paths of all regular files below `root`, relative to it, sorted.
 pub fn files(root: &Path) -> io::Result<Vec<PathBuf>> {
@@ -18,6 +41,14 @@ pub fn files(root: &Path) -> io::Result<Vec<PathBuf>> {
 /// Sorting takes longer than listing in an unoptimized build.
 fn unsorted_files(root: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
+    for_each_file(root, |path| {
+        found.push(path);
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+fn for_each_file(root: &Path, mut visit: impl FnMut(PathBuf) -> io::Result<()>) -> io::Result<()> {
     let mut directories = vec![PathBuf::new()];
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(root.join(&directory))? {
@@ -27,11 +58,11 @@ fn unsorted_files(root: &Path) -> io::Result<Vec<PathBuf>> {
             if kind.is_dir() {
                 directories.push(path);
             } else if kind.is_file() {
-                found.push(path);
+                visit(path)?;
             }
         }
     }
-    Ok(found)
+    Ok(())
 }
 
 /// Bytes in all files below `root`.
@@ -39,14 +70,15 @@ pub fn bytes(root: &Path) -> io::Result<u64> {
     unsorted_files(root)?.iter().map(|path| fs::symlink_metadata(root.join(path)).map(|found| found.len())).sum()
 }
 
-/// Reads every file into the page cache.
-pub fn warm(root: &Path) -> io::Result<()> {
+/// Reads every file into the page cache. It keeps no list of them, so that this process stays small (see `measure`).
+pub fn warm(root: &Path) -> Result<(), BenchError> {
     let mut buffer = vec![0; MIB];
-    for path in unsorted_files(root)? {
+    let read = for_each_file(root, |path| {
         let mut file = File::open(root.join(path))?;
         while file.read(&mut buffer)? > 0 {}
-    }
-    Ok(())
+        Ok(())
+    });
+    read.map_err(|error| BenchError::about("read", root, &error))
 }
 
 /// Truncates every writable file, which frees its space without deleting it.

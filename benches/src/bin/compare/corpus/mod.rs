@@ -68,8 +68,18 @@ pub fn make(part: Part, root: &Path, seed: u64, scale: f64) -> io::Result<()> {
     }
 }
 
+/// Words of a vocabulary, separated by spaces, of at least `len` bytes.
+pub fn sentence(draws: &mut Draws, words: &[Vec<u8>], len: usize) -> Vec<u8> {
+    let mut sentence = draws.pick(words).clone();
+    while sentence.len() < len {
+        sentence.push(b' ');
+        sentence.extend_from_slice(draws.pick::<Vec<u8>>(words));
+    }
+    sentence
+}
+
 /// A vocabulary.
-fn words(draws: &mut Draws) -> Vec<Vec<u8>> {
+pub fn words(draws: &mut Draws) -> Vec<Vec<u8>> {
     let letters = b"abcdefghijklmnopqrstuvwxyz_";
     (0..6000)
         .map(|_| {

@@ -52,23 +52,24 @@ fn write_history(writers: &mut [Subject], source: &Path, backups: u64) -> Result
     let cannot_edit = |error| BenchError::about("edit", source, &error);
     let files: Vec<PathBuf> = tree::files(source).map_err(cannot_edit)?.iter().map(|name| source.join(name)).collect();
     let mut draws = Draws::new(1, "history");
-    back_up_together(writers, source)?;
+    back_up_together(writers, source, EDIT_AGE_SECS)?;
     for done in 1..backups {
         if done.is_multiple_of(BACKUPS_PER_RESTART) {
             eprintln!("{done} of {backups} backups are done");
             writers.iter_mut().try_for_each(Subject::restart)?;
         }
         corpus::rewrite_some(&files, &mut draws).map_err(cannot_edit)?;
-        back_up_together(writers, source)?;
+        back_up_together(writers, source, EDIT_AGE_SECS)?;
     }
     Ok(())
 }
 
-fn back_up_together(writers: &[Subject], source: &Path) -> Result<(), BenchError> {
+/// Backs up with all programs at once, without the delay. To Nuthatch, the edits look so many seconds old.
+pub fn back_up_together(writers: &[Subject], source: &Path, edit_age_secs: u64) -> Result<(), BenchError> {
     let back_up = |writer: &Subject| {
         let mut command = writer.backup_command(source);
         if !writer.tool.is_peer() {
-            sources::age_edits(&mut command, EDIT_AGE_SECS);
+            sources::age_edits(&mut command, edit_age_secs);
         }
         writer.prepare(command)
     };

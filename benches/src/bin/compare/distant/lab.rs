@@ -2,7 +2,6 @@
 
 use std::{
     cell::Cell,
-    fs,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -17,14 +16,13 @@ use super::{
 };
 use crate::{
     contender::{Contender as _, Tool},
-    nuthatch::Nuthatch,
+    nuthatch::{Nuthatch, SNAPSHOTS_MAX},
     peers,
     remote::Remote,
+    tree::temporary_directory,
 };
 
 const BUCKET: &str = "bench";
-/// No case makes more snapshots.
-const SNAPSHOTS_MAX: u64 = 1000;
 
 /// The path to the storage.
 #[derive(Debug, Clone, Copy)]
@@ -98,7 +96,7 @@ impl<'a> Lab<'a> {
         let program = if tool == Tool::Restic {
             Program::Restic(Box::new(peers::restic(work.path(), remote)?))
         } else {
-            let cluster = Nuthatch::open(work.path(), &self.arguments.program(tool)?, orchestrators, remote)?;
+            let cluster = Nuthatch::open(work.path(), &self.arguments.releases.of(tool)?, orchestrators, remote)?;
             // Under a rule, the leader compares each snapshot right after its backup, as in daily use.
             cluster.keep_last(SNAPSHOTS_MAX)?;
             relay.set_orchestrators(cluster.servers());
@@ -115,10 +113,10 @@ impl<'a> Lab<'a> {
 
     /// The earlier release, if it takes part, as the client in the cluster of `current`.
     pub fn earlier_reader(&self, current: &Subject) -> Result<Option<Subject>, BenchError> {
-        if self.arguments.against.is_none() {
+        if self.arguments.releases.against.is_none() {
             return Ok(None);
         }
-        let client = current.cluster()?.with_program(&self.arguments.program(Tool::Earlier)?);
+        let client = current.cluster()?.with_program(&self.arguments.releases.of(Tool::Earlier)?.program);
         Ok(Some(Subject {
             tool: Tool::Earlier,
             program: Program::Nuthatch(Box::new(client)),
@@ -127,10 +125,4 @@ impl<'a> Lab<'a> {
             work: temporary_directory(&self.path("subjects"))?,
         }))
     }
-}
-
-fn temporary_directory(parent: &Path) -> Result<TempDir, BenchError> {
-    fs::create_dir_all(parent)
-        .and_then(|()| tempfile::Builder::new().prefix("nuthatch-distant-").tempdir_in(parent.canonicalize()?))
-        .map_err(|error| BenchError::about("work in", parent, &error))
 }

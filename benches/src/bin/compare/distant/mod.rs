@@ -4,6 +4,7 @@
 
 mod aged;
 mod agent;
+mod databases;
 mod directories;
 mod growth;
 mod idle;
@@ -24,13 +25,12 @@ use std::{path::PathBuf, time::Instant};
 
 use benches::{
     error::BenchError,
-    node::beside,
     target::{self, Target},
 };
 use clap::ValueEnum;
 
 use self::lab::Lab;
-use crate::{contender::Tool, measure, prune::KEPT};
+use crate::{contender::Tool, lineup::Releases, measure, prune::KEPT};
 
 /// Measure old, large and distant backups.
 ///
@@ -38,14 +38,10 @@ use crate::{contender::Tool, measure, prune::KEPT};
 /// the PATH.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// The cases to run. Default: all but `agent`, `large` and `idle`.
+    /// The cases to run. Default: all but `agent`, `databases`, `large` and `idle`.
     cases: Vec<Case>,
-    /// The program of this project. Default: the one that was built with this one.
-    #[arg(long, value_name = "FILE")]
-    nuthatch: Option<PathBuf>,
-    /// Also measure this program of an earlier release.
-    #[arg(long, value_name = "FILE")]
-    against: Option<PathBuf>,
+    #[command(flatten)]
+    releases: Releases,
     /// Leave out restic, and the targets that refer to it.
     #[arg(long)]
     no_restic: bool,
@@ -55,6 +51,9 @@ pub struct Arguments {
     /// The number of backups in `aged`.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(KEPT + 1..=1000))]
     backups: u64,
+    /// The number of daily backups after the first in `databases`.
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=100))]
+    days: u32,
     /// In `large`, run only the first backup and so many daily backups of the tree, without the image and the copy.
     #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u64).range(1..=365))]
     tree_days: Option<u64>,
@@ -103,6 +102,8 @@ enum Case {
     RoundTrips,
     /// Repeat an unchanged backup by policy of 20,000 files, and then watch the idle agent for five minutes.
     Agent,
+    /// Restore PostgreSQL's directory, its dump and an SQLite file after 30 daily backups. It needs root.
+    Databases,
     /// Take a machine with a million files and a 20 GB image through a month, and one of a tenth of that size. It needs
     /// root and 35 GB.
     Large,
@@ -117,7 +118,7 @@ impl Case {
 
     /// Whether it takes so long that it runs only if it is named.
     fn is_slow(self) -> bool {
-        matches!(self, Self::Agent | Self::Large | Self::Idle)
+        matches!(self, Self::Agent | Self::Databases | Self::Large | Self::Idle)
     }
 
     /// Whether it compares programs in rows.
@@ -137,6 +138,7 @@ impl Case {
             Self::Memory => memory::run(lab),
             Self::RoundTrips => round_trips::run(lab),
             Self::Agent => agent::run(lab),
+            Self::Databases => databases::run(lab),
             Self::Large => large::run(lab),
             Self::Idle => idle::run(lab),
         }
@@ -147,7 +149,7 @@ impl Arguments {
     /// The programs that take part, beginning with this project's.
     fn tools(&self) -> Vec<Tool> {
         let mut tools = vec![Tool::Nuthatch];
-        if self.against.is_some() {
+        if self.releases.against.is_some() {
             tools.push(Tool::Earlier);
         }
         if !self.no_restic {
@@ -155,20 +157,13 @@ impl Arguments {
         }
         tools
     }
-
-    /// The absolute path of the earlier release for that tool, and of the current program for any other.
-    fn program(&self, tool: Tool) -> Result<PathBuf, BenchError> {
-        let named = if tool == Tool::Earlier { &self.against } else { &self.nuthatch };
-        let program = named.clone().map_or_else(beside, Ok)?;
-        std::path::absolute(&program).map_err(|error| BenchError::about("find", &program, &error))
-    }
 }
 
 /// Runs the cases, and prints their results.
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     for tool in arguments.tools() {
         let name = tool.name();
-        let version = tool.version(&arguments.program(tool)?);
+        let version = tool.version(&arguments.releases.of(tool)?.program);
         let version = version.ok_or_else(|| BenchError(format!("the program for {name} does not run: see --help")))?;
         println!("{name}: {version}");
     }

@@ -4,11 +4,11 @@
 //! source.
 
 use std::{
-    fs, io,
+    fs,
     path::{Path, PathBuf},
     process::Command,
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use benches::{error::BenchError, relay::Relay};
@@ -17,19 +17,12 @@ use tempfile::TempDir;
 use super::{lab::Link, row::Row};
 use crate::{
     contender::{Contender, Tool},
-    measure::{self, Ending},
+    measure::{self, Ending, LEADER_TIMEOUT},
     nuthatch::{CLIENT, Nuthatch},
     peers::Peer,
     round,
+    tree::remove,
 };
-
-/// The leader has finished when it has been idle for this long. Its jobs look for work about every two seconds.
-const QUIET: Duration = Duration::from_secs(3);
-const QUIET_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The CPU time in one such interval above which an orchestrator is busy.
-const IDLE_CPU_SECONDS_MAX: f64 = 0.045;
-/// A leader that is busy for this long after the set-up is stuck.
-pub const LEADER_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub enum Program {
     Nuthatch(Box<Nuthatch>),
@@ -161,26 +154,11 @@ impl Subject {
 
     /// Like `await_leader`, with another timeout.
     pub fn await_leader_for(&self, timeout: Duration) -> Result<(), BenchError> {
-        let servers = self.contender().servers();
         let downloads = || {
             let requests = self.relay.counts().leader.requests;
             requests.downloads("pack") + requests.downloads("index")
         };
-        let began = Instant::now();
-        let mut busy_at = began;
-        while !servers.is_empty() && busy_at.elapsed() < QUIET {
-            if began.elapsed() > timeout + QUIET {
-                return Err(BenchError(format!("the leader is still busy after {} s", timeout.as_secs())));
-            }
-            let downloads_before = downloads();
-            let cpu_before = measure::standing(&servers).cpu_seconds;
-            thread::sleep(QUIET_POLL_INTERVAL);
-            let cpu_seconds = measure::standing(&servers).cpu_seconds - cpu_before;
-            if downloads() != downloads_before || cpu_seconds > IDLE_CPU_SECONDS_MAX * servers.len() as f64 {
-                busy_at = Instant::now();
-            }
-        }
-        Ok(())
+        measure::await_quiet(&self.contender().servers(), timeout, downloads)
     }
 
     pub fn empty_cache(&self) -> Result<(), BenchError> {
@@ -198,12 +176,5 @@ impl Subject {
     /// The file with the output of the last command.
     pub fn log(&self) -> PathBuf {
         self.work.path().join("measured.log")
-    }
-}
-
-fn remove(directory: &Path) -> Result<(), BenchError> {
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(BenchError::about("remove", directory, &error)),
-        _ => Ok(()),
     }
 }

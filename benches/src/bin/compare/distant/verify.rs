@@ -18,13 +18,8 @@ use env::ObjectStore;
 use protocol::{format::pack::TRAILER_LEN, limits::RUNS_PER_CLASS_MAX};
 use tokio::runtime::{Builder, Runtime};
 
-use super::{
-    lab::Lab,
-    row::megabytes,
-    sources::CHUNKED_BYTES,
-    subject::{LEADER_TIMEOUT, Subject},
-};
-use crate::{contender::Tool, corpus::Draws, nuthatch::CLIENT};
+use super::{lab::Lab, row::megabytes, sources::CHUNKED_BYTES, subject::Subject};
+use crate::{contender::Tool, corpus::Draws, measure::LEADER_TIMEOUT, nuthatch::CLIENT};
 
 const CHUNKS: u64 = 2_000_000;
 /// The leader merges the indexes of this many snapshots.

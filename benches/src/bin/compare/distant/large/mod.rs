@@ -5,7 +5,6 @@
 
 mod source;
 mod steps;
-mod volume;
 
 use std::{path::Path, process::Command};
 
@@ -14,7 +13,6 @@ use benches::{error::BenchError, process, relay::Relay, target::Target};
 use self::{
     source::Source,
     steps::{Kind, Step},
-    volume::Volume,
 };
 use super::{
     Arguments,
@@ -28,6 +26,7 @@ use crate::{
     measure::{self, Ending, Standing},
     nuthatch::CLIENT,
     round,
+    volume::Volume,
 };
 
 const BACKUPS: u64 = 30;
