@@ -84,8 +84,7 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
     if !settings.roles.contains(&RoleName::Client) {
         crate::allocator::reuse_pack_buffers();
     }
-    let mut signals =
-        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
+    let mut signals = StopSignals::listen()?;
     if options.mount_only {
         #[cfg(target_os = "linux")]
         return Box::pin(remote::mount_only(&settings, &mut signals)).await;

@@ -104,8 +104,7 @@ pub async fn run(args: WebPageArgs, output: CommandOutput) -> Result<CommandExit
         None if serves_my_backups(&args) => WebServer::start_for_user(args.port, args.data.agent()).await?,
         None => WebServer::start(find_directories(&args)?).await?,
     };
-    let mut signals =
-        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
+    let mut signals = StopSignals::listen()?;
     if args.open {
         open_in_browser(server, output, signals.next()).await?;
     } else {

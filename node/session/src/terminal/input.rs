@@ -99,8 +99,7 @@ pub fn ask(question: &str, default: Option<&str>) -> Result<String, CliError> {
 
 /// Runs `work` until it ends or a signal stops it. Once a command has listened for signals, Ctrl-C stops nothing else.
 pub async fn until_stopped<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    let mut signals =
-        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
+    let mut signals = StopSignals::listen()?;
     let stopped = || CliError::cancelled("stopped by a signal").hint("Run the same command again to continue.");
     signals.run_until_signal(work).await.ok_or_else(stopped)?
 }

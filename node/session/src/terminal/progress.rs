@@ -47,8 +47,7 @@ pub async fn run_cancellable<F: Future>(
     cancel: &CancellationToken,
     operation: F,
 ) -> Result<F::Output, CliError> {
-    let mut signals =
-        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
+    let mut signals = StopSignals::listen()?;
     let mut watched = pin!(run_with_progress(output, clock, label, progress, operation));
     loop {
         tokio::select! {

@@ -7,6 +7,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 #[cfg(windows)]
 use tokio::signal::windows::{CtrlBreak, CtrlC, ctrl_break, ctrl_c};
 
+use crate::error::CliError;
+
 /// `/proc/self/status` has about 1.5 KB.
 #[cfg(unix)]
 const STATUS_BYTES_MAX: u64 = 1 << 20;
@@ -29,7 +31,11 @@ pub struct StopSignals {
 
 impl StopSignals {
     /// Installs the handlers. From now on, these signals no longer terminate the process.
-    pub fn listen() -> io::Result<Self> {
+    pub fn listen() -> Result<Self, CliError> {
+        Self::install().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))
+    }
+
+    fn install() -> io::Result<Self> {
         #[cfg(unix)]
         let interrupt = signal(SignalKind::interrupt())?;
         #[cfg(unix)]

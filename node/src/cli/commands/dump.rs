@@ -247,7 +247,7 @@ async fn write_stdout(export: &mut SnapshotExport) -> Result<bool, CliError> {
 /// Writes to a temporary file, which gets the target's name once it is complete and is removed otherwise.
 async fn write_file(export: &mut SnapshotExport, target: &Path) -> Result<(), CliError> {
     let failed = |error| CliError::file("write", target, &error);
-    let mut signals = StopSignals::listen().map_err(failed)?;
+    let mut signals = StopSignals::listen()?;
     let directory = target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = tempfile::Builder::new().prefix(".nuthatch-dump-").tempfile_in(directory).map_err(failed)?;
     let stopped = || CliError::cancelled("the dump was stopped, and no file was written");

@@ -1,7 +1,6 @@
 //! The `mount` command.
 
 use std::{
-    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -66,8 +65,7 @@ async fn serve(
     output: CommandOutput,
 ) -> Result<CommandExit, CliError> {
     let layout = MountLayout::open(session.clone()).await?;
-    let no_signals = |error: io::Error| CliError::internal(format!("cannot handle signals: {error}"));
-    let mut signals = StopSignals::listen().map_err(no_signals)?;
+    let mut signals = StopSignals::listen()?;
     let mut mount = SnapshotMount::new(layout, directory, allow_other)?;
     announce_mount(directory, session, output);
     tokio::select! {

@@ -73,8 +73,7 @@ async fn serve(path: &Path, output: CommandOutput) -> Result<(), CliError> {
     fleet.start_service(is_household(path)).await?;
     let fleet = Arc::new(fleet);
     let listener = ServiceListener::bind(&settings, path).await?;
-    let mut signals =
-        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
+    let mut signals = StopSignals::listen()?;
 
     if output.is_json() {
         // `CommandOutput` would hold the object back until the command ends.

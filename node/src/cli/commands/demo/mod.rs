@@ -67,8 +67,7 @@ pub struct DemoArgs {
 
 /// Runs the demo.
 pub async fn run(args: DemoArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
-    let mut signals =
-        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
+    let mut signals = StopSignals::listen()?;
     let mut stage = stage::DemoCluster::open(&args).await?;
     if args.web {
         let served = Box::pin(web::run(&mut stage, args.port.unwrap_or(0), &mut signals, output)).await;

@@ -63,8 +63,7 @@ pub async fn until_stopped<T>(
     cancel: &CancellationToken,
     import: impl Future<Output = Result<T, CliError>>,
 ) -> Result<T, CliError> {
-    let mut signals =
-        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
+    let mut signals = StopSignals::listen()?;
     let mut import = pin!(import);
     loop {
         tokio::select! {

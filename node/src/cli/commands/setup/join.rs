@@ -8,7 +8,7 @@ use node_host::{DataDir, host_name};
 use node_session::{
     command,
     error::{CliError, CommandExit},
-    terminal::output::CommandOutput,
+    terminal::{output::CommandOutput, signals::StopSignals},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -17,7 +17,6 @@ use super::{
     SetupArgs,
     answers::{self, is_adopted},
     cluster::adoption_code,
-    listen_for_signals,
     server::{ServerLifetime, SetupServer, configured_orchestrator},
     state::{SERVER_CONFIG, SERVER_DATA, SetupStage, SetupState},
     systemd,
@@ -42,7 +41,7 @@ pub async fn run(args: &SetupArgs, home: &Path, output: CommandOutput) -> Result
     if !state.is_service {
         DataDir::open(home).map_err(|error| CliError::file("create", home, &error))?;
     }
-    let mut signals = listen_for_signals()?;
+    let mut signals = StopSignals::listen()?;
     output.status("Starting the orchestrator.");
     let mut server = SetupServer::start(&state, home, ServerLifetime::attached(args, output)).await?;
     let code = if is_adopted(&state.data_dir)? { None } else { Some(adoption_code(&state).await?.to_string()) };

@@ -242,10 +242,6 @@ pub async fn run(args: SetupArgs, output: CommandOutput) -> Result<CommandExit, 
     Box::pin(conclude(&args, &home, &mut state, running, ready, output)).await
 }
 
-fn listen_for_signals() -> Result<StopSignals, CliError> {
-    StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))
-}
-
 /// Starts the server, and runs the `steps` that need it. If they fail or are interrupted, it stops the server again,
 /// unless one was running before this command.
 async fn start_server_and<T>(
@@ -255,7 +251,7 @@ async fn start_server_and<T>(
     steps: impl AsyncFnOnce(&mut SetupState) -> Result<T, CliError>,
     output: CommandOutput,
 ) -> Result<(StartedServer, T), CliError> {
-    let mut signals = listen_for_signals()?;
+    let mut signals = StopSignals::listen()?;
     state.is_retiring = false;
     state.save(home)?;
     output.status("Starting the server.");
