@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use control::copies::commit_key;
 use env::store::StoreError;
 use protocol::{
     failure::Failure,
     format::commit::{CommitBody, CommitObject},
     ids::Sha256,
     limits,
-    names::ObjectPrefix,
     replicated::SnapshotRecord,
 };
 
@@ -31,7 +31,7 @@ pub async fn read_commit(
 
 /// Downloads a snapshot's commit, and verifies its hash and signature. Returns `None` if it is lost or damaged.
 async fn read_stored_commit(context: &Context, snapshot: &SnapshotRecord) -> Result<Option<CommitBody>, Failure> {
-    let path = ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object).to_string();
+    let path = commit_key(snapshot).to_string();
     let bytes = match context.secrets.primary_store(&snapshot.repository)?.get(&path, limits::COMMIT_BYTES_MAX).await {
         Ok(bytes) if Sha256::of(&bytes) == snapshot.commit.object.hash => bytes,
         Ok(_) | Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Ok(None),

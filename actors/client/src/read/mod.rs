@@ -19,7 +19,7 @@ pub(super) mod space;
 
 use std::sync::Arc;
 
-use control::{damage::Rescue, policy::PolicyLayers, snapshots::UnlistedSnapshot};
+use control::{copies::commit_key, damage::Rescue, policy::PolicyLayers, snapshots::UnlistedSnapshot};
 use protocol::{
     failure::Failure,
     format::tree::Entry,
@@ -173,7 +173,7 @@ pub trait SnapshotReader: Send + Sync {
             .as_ref()
             .is_err_and(|error| matches!(error.kind, repo::RepoErrorKind::NotFound | repo::RepoErrorKind::Corrupt))
         {
-            context.damaged_objects.add(copies::commit_key(snapshot));
+            context.damaged_objects.add(commit_key(snapshot));
         }
         report_damage_found(self, snapshot, &context).await;
         shown

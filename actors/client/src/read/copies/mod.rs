@@ -15,6 +15,7 @@ use std::{
 use actors_net::{ClusterLink, shared::SingleWriter};
 use control::{
     advice,
+    copies::commit_key,
     damage::Rescue,
     snapshots::{UnlistedSnapshot, UnreadableReason},
 };
@@ -22,7 +23,7 @@ use env::{Env, TicketedStore};
 use protocol::{
     failure::{Code, Failure},
     ids::RepositoryId,
-    names::{ObjectKey, ObjectPrefix},
+    names::ObjectKey,
     record::{Location, Slot, Storage},
     replicated::SnapshotRecord,
 };
@@ -284,8 +285,4 @@ impl StorageLocations {
     pub(super) fn has_read_primary(&self) -> bool {
         self.chosen_copy.is_none() && !self.primary_outage.is_recent(self.env.clock.monotonic())
     }
-}
-
-pub(super) fn commit_key(snapshot: &SnapshotRecord) -> ObjectKey {
-    ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object)
 }
