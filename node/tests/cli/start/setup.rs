@@ -509,6 +509,7 @@ fn an_interrupted_rebuild_from_a_copy_continues_at_a_new_address() {
     let whole = fs::read(pack).unwrap();
     fs::write(pack, &whole[..whole.len() / 2]).unwrap();
 
+    run(&mut site.rebuild("--json --machines 3")).fails(2, "usage", &["--machines does not apply to a rebuild"]);
     let rebuilt = run(&mut site.rebuild("--json")).well();
     assert!(fs::read(pack).unwrap() == whole, "the cut pack is copied again");
     assert_eq!(rebuilt["storage"], site.path("fresh/nuthatch").to_str().unwrap());

@@ -75,6 +75,22 @@ pub struct RebuildArgs {
 /// The options whose values a rebuild takes from the lost cluster.
 const FOR_FIRST_SERVER: [&str; 6] = ["name", "sources", "machines", "compression", "irreversible", "recovery_key"];
 
+/// Refuses those options in a rebuild that is continued, or that a terminal has offered. Such a rebuild has no flag
+/// with which they could conflict.
+fn refuse_first_server_options(args: &SetupArgs) -> Result<(), CliError> {
+    let options = [
+        ("--name", args.name.is_some()),
+        ("--source", !args.sources.is_empty()),
+        ("--machines", args.machines.is_some()),
+        ("--compression", args.compression.is_some()),
+        ("--irreversible", args.irreversible),
+        ("--recovery-key", args.recovery_key),
+    ];
+    let Some((flag, _)) = options.into_iter().find(|(_, is_given)| *is_given) else { return Ok(()) };
+    Err(CliError::usage(format!("{flag} does not apply to a rebuild, which keeps the settings of the cluster"))
+        .hint("Leave it out."))
+}
+
 /// Whether the flags ask for a rebuild, or an earlier run has left one unfinished.
 pub fn is_wanted(args: &SetupArgs, earlier: Option<&SetupState>) -> Result<bool, CliError> {
     let is_unfinished = earlier.is_some_and(|state| state.rebuild.is_some() && state.stage < SetupStage::Done);
@@ -105,10 +121,7 @@ pub async fn run(
     found_source: Option<RebuildSource>,
     output: CommandOutput,
 ) -> Result<CommandExit, CliError> {
-    // A rebuild that is continued, or that a terminal has offered, has no flag with which this one could conflict.
-    if args.compression.is_some() {
-        return Err(CliError::usage("a rebuild keeps the compression of each domain").hint("Leave --compression out."));
-    }
+    refuse_first_server_options(args)?;
     // There is no plan if an earlier run has rebuilt the cluster, and only the last steps remain.
     let rolled_back = if args.rebuild.in_place { in_place::begin_again(home)? } else { None };
     let has_old_ledger = rolled_back.is_some();
