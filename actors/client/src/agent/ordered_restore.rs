@@ -151,8 +151,9 @@ impl Client {
         if outcome.problems.count > 0 {
             finished.fail(Cause::NOT_RESTORED, shortage.as_deref().unwrap_or("some files could not be restored"));
         } else if !parts.is_complete() {
-            finished
-                .fail(Cause::NOT_RESTORED, "another job may hold more of the folder: run `nuthatch restore` for it");
+            // The advice for `NOT_RESTORED` is about the target directory, which is not at fault here.
+            let cause = parts.error.as_ref().map_or(Cause::OTHER, cause_of_error);
+            finished.fail(cause, "another job may hold more of the folder: run `nuthatch restore` for it");
         }
         tracing::info!(to = ?copy, "restored files on an order");
         let files = env.files.clone();
