@@ -127,7 +127,10 @@ fn not_back(name: &str) -> ClientStatus {
 
 #[test]
 fn no_button_prunes_for_good_or_during_a_recovery() {
-    use protocol::replicated::PruneOptions;
+    use protocol::{
+        record::{Storage, StorageFlag},
+        replicated::PruneOptions,
+    };
 
     use crate::fleet::storage::freeing::{PruneObstacle, prune_obstacle};
 
@@ -151,6 +154,26 @@ fn no_button_prunes_for_good_or_during_a_recovery() {
     for schedule in [None, Some(weekly)] {
         assert!(prune_obstacle(&cluster, &storage, schedule, &clients) == Some(PruneObstacle::UnfinishedRecovery));
     }
+    assert!(prune_obstacle(&cluster, &storage, None, &[]) == Some(PruneObstacle::UnknownDelay));
+
+    let after_deletion = ClusterHealth { has_wrongful_deletion: true, ..ClusterHealth::default() };
+    assert!(prune_obstacle(&after_deletion, &storage, Some(weekly), &[]) == Some(PruneObstacle::WrongfulDeletion));
+
+    let mut record = Storage {
+        repository: storage.repository,
+        name: "main".into(),
+        endpoint: "https://main.test".into(),
+        region: "here".into(),
+        bucket: "nuthatch".into(),
+        prefix: String::new(),
+        virtual_host: false,
+        ca_certificates: Vec::new(),
+        credential: Default::default(),
+        more: Default::default(),
+    };
+    record.set_flag(StorageFlag::Archive, true);
+    let with_archive = ClusterHealth { records: vec![record], ..ClusterHealth::default() };
+    assert!(prune_obstacle(&with_archive, &storage, Some(weekly), &[]) == Some(PruneObstacle::Archive));
 }
 
 #[test]
