@@ -1,6 +1,10 @@
 //! Probes of what a storage enforces, and their findings in JSON.
 
-use control::{problem::ProblemText, text::escape_controls};
+use control::{
+    advice::sentences::{OutageCause, classify_outage},
+    problem::ProblemText,
+    text::escape_controls,
+};
 use env::{Env, store::StoreError};
 use node_s3::client::{ProbeResult, ProbeVerdict, S3Storages};
 use protocol::{
@@ -14,6 +18,7 @@ use serde::Serialize;
 use crate::{command, error::CliError, session::OperatorSession};
 
 const ROLE_CHECK: &str = "role";
+const REFUSED_ROLE_ADVICE: &str = "Check that the provider in [[bucket_role]] gives a credential for this bucket.";
 
 /// Probes a storage with a credential.
 #[env::boxed]
@@ -59,8 +64,8 @@ fn with_credential_finding(
     findings
 }
 
-/// Returns a finding for each orchestrator that lacks a credential from its role, after a location with a role was added.
-/// They are warnings if another orchestrator has one.
+/// Returns a finding for each orchestrator whose role gives no credential, or one that a primary refuses, after a
+/// location with a role was added. They are warnings if another orchestrator has a credential that is not refused.
 #[env::boxed]
 pub async fn role_findings(session: &OperatorSession, location: &Storage) -> Vec<ProbeResult> {
     if !location.has_flag(StorageFlag::Role) {
@@ -68,14 +73,19 @@ pub async fn role_findings(session: &OperatorSession, location: &Storage) -> Vec
     }
     // The location has been added, so a failure here is left to `status`.
     let Ok(roster) = session.operator.roster().await else { return Vec::new() };
-    // This makes each orchestrator wait for its provider's first answer.
-    session.operator.call_each_node(&roster, wire::GetDiagnostics {}).await;
+    // This makes each orchestrator wait for its provider's first answer, and try that credential on the primaries.
+    let all_diagnostics = session.operator.call_each_node(&roster, wire::GetDiagnostics {}).await;
     let statuses = session.operator.call_each_node(&roster, wire::Status {}).await;
 
     let mut findings = Vec::new();
     let mut has_credential = false;
-    for ((node, _), status) in roster.nodes.iter().zip(statuses) {
+    for (((node, _), status), diagnostics) in roster.nodes.iter().zip(statuses).zip(all_diagnostics) {
         let Ok(status) = status else { continue };
+        if let Some(refusal) = diagnostics.ok().and_then(|diagnostics| find_refusal(diagnostics, location)) {
+            let observation = format!("{}: {}.", node.name, refusal.trim_end_matches('.'));
+            findings.push(ProbeResult::warning(ROLE_CHECK, escape_controls(&observation), REFUSED_ROLE_ADVICE));
+            continue;
+        }
         let mut issues = status.health_issues();
         issues.retain(|issue| issue.kind == IssueKind::Credential);
         has_credential |= issues.is_empty();
@@ -92,7 +102,13 @@ pub async fn role_findings(session: &OperatorSession, location: &Storage) -> Vec
     findings
 }
 
-/// Fails if the findings of a location that was just recorded show that no orchestrator's role gives a credential.
+/// The error with which a location has refused an orchestrator's credential.
+fn find_refusal(diagnostics: wire::NodeDiagnostics, location: &Storage) -> Option<String> {
+    let unreachable = diagnostics.unreachable.into_iter().find(|unreachable| unreachable.storage == location.name)?;
+    (classify_outage(&unreachable.why) == OutageCause::CredentialRefused).then_some(unreachable.why)
+}
+
+/// Fails if the findings of a location that was just recorded show that no orchestrator's role works.
 pub fn require_role_credential(location: &Storage, findings: &[ProbeResult]) -> Result<(), CliError> {
     let is_unusable = |finding: &&ProbeResult| finding.check == ROLE_CHECK && finding.verdict == ProbeVerdict::Bad;
     let Some(finding) = findings.iter().find(is_unusable) else { return Ok(()) };
