@@ -1,5 +1,7 @@
 //! The `client revoke` command.
 
+use std::{pin::pin, time::Duration};
+
 use node_host::{human, text};
 use node_session::{
     command,
@@ -20,6 +22,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::lockout::{Lockout, ReplacementRoute, resolve_good_until};
+
+/// The time after which a lockout says what it may be waiting for.
+const SLOW_NOTICE_DELAY: Duration = Duration::from_secs(10);
+const SLOW_NOTICE: &str = "The lockout is still running. It revokes the keys first. The pins and the new secret need the \
+                           storage, and without it this command gives up within a few minutes.";
 
 /// Revoke a machine's access permanently, or lock it out after an attack.
 ///
@@ -164,7 +171,14 @@ async fn lock_out(
     let good_until = resolve_good_until(args.good_until, session.env().clock.now())?;
     let lockout = Lockout::prepare(session, client, good_until, ReplacementRoute::of(client)).await?;
     let notes = if args.yes {
-        let outcome = lockout.apply(session, &args.reason).await?;
+        let mut steps = pin!(lockout.apply(session, &args.reason));
+        let outcome = match tokio::time::timeout(SLOW_NOTICE_DELAY, &mut steps).await {
+            Ok(outcome) => outcome?,
+            Err(_) => {
+                output.status(SLOW_NOTICE);
+                steps.await?
+            }
+        };
         report.pinned = outcome.pinned.iter().map(ToString::to_string).collect();
         report.recovery_token.clone_from(&outcome.recovery_token);
         let mut lines = outcome.summary;
