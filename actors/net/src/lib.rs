@@ -35,7 +35,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 pub use connections::{CallerRank, CallerRanker, IncomingConnections};
 pub use endpoint::{KeepAlivePace, QuicEndpoint};
 pub use handshakes::HandshakePool;
-pub use link::{ClusterLink, LinkReport, TrustAnchors};
+pub use link::{ClusterLink, LinkReport, MOVE_GUESS, TrustAnchors};
 pub use peer::PeerConnection;
 pub use peers::{PASS_ON_TIMEOUT, PeerDialer, PeerProcess};
 pub use server::{CallService, IncomingCall, ReceivedBytes};

@@ -32,6 +32,7 @@ use protocol::{
     wire::{Answer, Call, Page, Request},
 };
 
+pub use self::reachability::MOVE_GUESS;
 use self::{connect::CurrentConnection, reachability::Reachability, report::LinkHistory};
 pub use self::{report::LinkReport, trust::TrustAnchors};
 pub use crate::endpoint::last_route::{LastRoute, ROUTE};

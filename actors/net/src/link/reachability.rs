@@ -7,6 +7,9 @@ use protocol::failure::Failure;
 
 use super::DIAL_TIMEOUT;
 
+/// The start of the last sentence of a failure if no orchestrator answers. A caller that knows the cause cuts it off.
+pub const MOVE_GUESS: &str = "If the orchestrators have moved";
+
 /// The state of the network between this machine and the orchestrators.
 pub struct Reachability {
     /// The result of probing each address.
@@ -97,7 +100,7 @@ impl Reachability {
                 format!("{summary} to {}", all.join(" or "))
             }
             0 if self.outdated_refusal().is_some() => format!("{summary} ({each})"),
-            0 => format!("{summary} ({each}). If the orchestrators have moved, {remedy}"),
+            0 => format!("{summary} ({each}). {MOVE_GUESS}, {remedy}"),
             _ => format!("{summary} ({each}). {NO_QUORUM_ADVICE}"),
         };
         Failure::new(last_failure.code, message)

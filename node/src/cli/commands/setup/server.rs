@@ -150,7 +150,7 @@ pub fn advise_start(mut error: CliError) -> CliError {
         return error;
     };
     // The link only guesses at a move or a loss, and here the cause is known.
-    if let Some(guess) = error.message.find(". If the orchestrators have moved") {
+    if let Some(guess) = error.message.find(&format!(". {}", actors_net::MOVE_GUESS)) {
         error.message.truncate(guess);
         return error.hint(step);
     }
