@@ -5,22 +5,28 @@ It needs iproute2, nftables, procps and openssl. Everything runs in private name
 After a failure, the machines' files and logs stay in the directory that it names.
 """
 
-import os
 import re
 import shutil
 import statistics
 import sys
-import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
 
-from machines import CLIENTS, REPOSITORY, SERVERS, Failure, Machine, log, prepare
-from observers import SETTLE_SECS, SOURCE, Client, Loop, Status, Timing
+from machines import (
+    CLIENTS,
+    REPOSITORY,
+    SERVERS,
+    Failure,
+    Machine,
+    enter_namespaces,
+    log,
+    prepare,
+)
+from observers import SETTLE_SECS, SOURCE, Client, Loop, Status, Timing, wait_until
 
 PAGE = REPOSITORY / "docs/fleet/three-machines.md"
 PASSPHRASE = "--passphrase-file passphrase"
-WAIT_SECS_MAX = 120
 # The pause that the manual aims for. A busy test machine may miss it, so the drill only reports that.
 TARGET_SECS = 10
 
@@ -132,13 +138,7 @@ class Drill:
         self.wait_until("each client has backed up and restored", have_worked)
 
     def wait_until(self, what: str, holds: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + WAIT_SECS_MAX
-        while not holds():
-            for loop in self.loops:
-                loop.check()
-            if time.monotonic() > deadline:
-                raise Failure(f"waited {WAIT_SECS_MAX} s until {what}")
-            time.sleep(0.5)
+        wait_until(what, holds, self.loops)
 
     def statuses_since(self, since: float) -> list[Status]:
         return [status for status in self.statuses if status.began >= since]
@@ -167,14 +167,8 @@ class Drill:
 def main() -> None:
     if len(sys.argv) != 3:
         sys.exit(__doc__)
-    if "NUTHATCH_DRILL_DIR" not in os.environ:
-        os.environ["NUTHATCH_DRILL_DIR"] = tempfile.mkdtemp(prefix="drill-", dir="/tmp")
-        # The shell reaps orphans. When it exits, the kernel ends every process in its PID namespace.
-        private = ["unshare", "--mount", "--net", "--pid", "--mount-proc", "--kill-child"]
-        os.execvp("unshare", [*private, "bash", "-c", '"$@"; exit', "drill", sys.executable, "-B", *sys.argv])
-
-    directory = Path(os.environ["NUTHATCH_DRILL_DIR"])
-    prepare(directory, Path(sys.argv[1]), Path(sys.argv[2]))
+    directory = enter_namespaces()
+    prepare(directory, {"nuthatch": Path(sys.argv[1]), "garage": Path(sys.argv[2])})
     try:
         drill = Drill(directory)
         drill.run()

@@ -4,6 +4,8 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -27,14 +29,22 @@ def run(line: str) -> None:
     subprocess.run(line.split(), check=True)
 
 
-def prepare(directory: Path, nuthatch: Path, garage: Path) -> None:
-    """Creates the bridge, and the /usr/local/bin of all machines."""
+def enter_namespaces() -> Path:
+    """Starts this program again in private namespaces. There, it returns the drill's directory."""
+    if "NUTHATCH_DRILL_DIR" not in os.environ:
+        os.environ["NUTHATCH_DRILL_DIR"] = tempfile.mkdtemp(prefix="drill-", dir="/tmp")
+        # The shell reaps orphans. When it exits, the kernel ends every process in its PID namespace.
+        private = ["unshare", "--mount", "--net", "--pid", "--mount-proc", "--kill-child"]
+        os.execvp("unshare", [*private, "bash", "-c", '"$@"; exit', "drill", sys.executable, "-B", *sys.argv])
+    return Path(os.environ["NUTHATCH_DRILL_DIR"])
+
+
+def prepare(directory: Path, programs: dict[str, Path]) -> None:
+    """Creates the bridge, and the /usr/local/bin of all machines, which has the programs under these names."""
     directory.chmod(0o755)
-    programs = directory / "bin"
-    programs.mkdir()
-    shutil.copy(nuthatch, programs / "nuthatch")
-    for program in [garage, HERE / "ssh", HERE / "systemctl"]:
-        shutil.copy(program, programs)
+    (directory / "bin").mkdir()
+    for name, program in (programs | {"ssh": HERE / "ssh", "systemctl": HERE / "systemctl"}).items():
+        shutil.copy(program, directory / "bin" / name)
     run("ip link add lan up type bridge")
     # The bridge drops the packets, because a sender would notice a filter on its own machine.
     run("nft add table bridge drill")

@@ -13,6 +13,7 @@ SOURCE = "/srv/files"
 STATUS_SECS_MAX = 10
 # The time in which the cluster must have noticed a fault, and elected a leader.
 SETTLE_SECS = 6
+WAIT_SECS_MAX = 120
 
 
 class Loop(threading.Thread):
@@ -42,6 +43,17 @@ class Loop(threading.Thread):
         self.check()
 
 
+def wait_until(what: str, holds: Callable[[], bool], loops: list[Loop]) -> None:
+    """Waits for a condition, and fails as soon as one of the loops does."""
+    deadline = time.monotonic() + WAIT_SECS_MAX
+    while not holds():
+        for loop in loops:
+            loop.check()
+        if time.monotonic() > deadline:
+            raise Failure(f"waited {WAIT_SECS_MAX} s until {what}")
+        time.sleep(0.5)
+
+
 @dataclass
 class Timing:
     """A command that has succeeded, with times of the monotonic clock."""
@@ -67,7 +79,7 @@ class Client:
     def back_up(self) -> str:
         file = f"{SOURCE}/{len(self.rounds) % 3}"
         self.machine.check(f"mkdir -p {SOURCE}; head -c 3M /dev/urandom > {file}")
-        return json.loads(self._timed("backup", f"nuthatch snapshot create {SOURCE} --json"))["snapshot"]
+        return str(json.loads(self._timed("backup", f"nuthatch snapshot create {SOURCE} --json"))["snapshot"])
 
     def restore(self, snapshot: str, original: str = SOURCE) -> None:
         self.machine.check("rm -rf /srv/restored")
