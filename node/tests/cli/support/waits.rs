@@ -37,6 +37,13 @@ pub fn with_session<T>(home: &Path, work: impl AsyncFnOnce(&OperatorSession) -> 
     })
 }
 
+/// The names of all clients, in the order in which commands visit them. It follows their ids, which differ in each run.
+pub fn names_by_id<const COUNT: usize>(home: &Path) -> [String; COUNT] {
+    let clients = with_session(home, async |session| session.operator.clients().await.unwrap());
+    let names: Vec<String> = clients.iter().map(|client| client.enrollment.name.clone()).collect();
+    names.try_into().unwrap()
+}
+
 /// Whether a condition comes true before the timeout.
 fn comes_true(home: &Path, condition: impl AsyncFn(&Operator) -> bool) -> bool {
     with_session(home, async |session| {

@@ -10,6 +10,7 @@ use crate::{
         fleet::{Node, nuthatch, put, run},
         host::split_line,
         trees::{files_below, put_small_files},
+        waits::names_by_id,
     },
 };
 
@@ -106,13 +107,16 @@ fn the_original_of_every_machine_stands_in_after_a_promotion() {
     let mut sites = Sites::new();
     let fleet = &sites.fleet;
     let token = fleet.token(&["--uses", "2"]);
-    for client in ["b", "idle"] {
+    for client in ["b", "c"] {
         fleet.enroll(client, &token).well();
     }
+    // The promotion first meets a machine that has nothing to list again.
+    let [_idle, second, third] = names_by_id::<3>(&fleet.path("home"));
     let secret = fleet.file("source/secret");
     put_small_files(&fleet.path("source"), 1);
     put(secret.as_ref(), "hunter2");
-    let originals = ["a", "b"].map(|client| (client, fleet.back_up(client).well()["snapshot"].clone()));
+    let originals =
+        [second.as_str(), third.as_str()].map(|client| (client, fleet.back_up(client).well()["snapshot"].clone()));
     sites.fill_copy();
 
     fs::remove_file(&secret).unwrap();
