@@ -5,6 +5,7 @@ use crate::{
     support::{
         fleet::Fleet,
         trees::{Noise, put_noise_files},
+        waits::names_by_id,
     },
 };
 
@@ -12,16 +13,21 @@ use crate::{
 fn a_storage_and_a_domain_are_removed_only_when_nothing_needs_them() {
     let fleet = Fleet::ready();
     let admin = |line: &str| fleet.operator(&line.split(' ').collect::<Vec<_>>());
-    let token = fleet.token(&["--uses", "2"]);
-    fleet.enroll("a", &token).well();
+    let token = fleet.token(&["--uses", "3"]);
+    for name in ["one", "two"] {
+        fleet.enroll(name, &token).well();
+    }
+    // The member that is checked first no longer needs the domain, so each refusal is due to the second.
+    let [first, second] = names_by_id::<2>(&fleet.path("home"));
     put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
-    fleet.back_up("a").well();
+    fleet.back_up(&second).well();
+    admin(&format!("client revoke {first} --yes")).well();
     admin("storage remove main --yes").fails(1, "invalid", &["1 snapshot", "snapshot forget"]);
     admin("domain remove laptops --yes").fails(1, "invalid", &["1 snapshot", "snapshot forget"]);
-    admin("snapshot forget --client a --all --now --yes").well();
+    admin(&format!("snapshot forget --client {second} --all --now --yes")).well();
     admin("domain remove laptops --yes").fails(1, "invalid", &["member", "client revoke"]);
     admin("storage remove main --yes").fails(1, "invalid", &["domain remove"]);
-    admin("client revoke a --yes").well();
+    admin(&format!("client revoke {second} --yes")).well();
 
     assert_eq!(admin("domain remove laptops").well()["acted"], false);
     assert_eq!(admin("domain remove laptops --yes").well()["acted"], true);
