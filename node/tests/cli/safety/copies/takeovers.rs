@@ -309,8 +309,10 @@ fn damage_stops_emptying_the_trash_and_warns_of_removing_a_copy() {
     }
     assert_ne!(admin(fleet, "storage prune --now").code, 0);
     eventually(warns_of_removal, |warns| *warns);
-    let refused = empty(" --yes");
-    assert!(refused.code == 1 && refused.stdout.contains("--irreversible"), "{refused:?}");
+    for options in [" --yes", " --only bucket/fleet --yes"] {
+        let refused = empty(options);
+        assert!(refused.code == 1 && refused.stdout.contains("--irreversible"), "{refused:?}");
+    }
     // These commands pass --irreversible to `node empty-trash`, so only their own check protects a trash.
     let primary = format!("--config {}", fleet.file("storage.toml"));
     for command in [
