@@ -194,6 +194,8 @@ fn the_server_is_rebuilt(home: &mut Home) {
     }
     home.household.machine("laptop").json("backup");
     assert!(!text_of(&home.await_page("/fleet", &["Replace desk"])).contains("Replace laptop"));
+    // One missing machine is enough, wherever it stands in the list.
+    home.visitor.post("/storage/free", "action=prune").is(400, &["must wait"]);
 
     let pressed = home.visitor.tour(true).pressed;
     for label in ["Lock out desk", "Revoke", "Sign out"] {
