@@ -86,6 +86,22 @@ fn backup_prune_and_restore_work_with_all_quirks_at_once() {
 
 #[test]
 #[ignore = "variation"]
+fn a_prune_fails_if_only_some_of_its_deletions_are_refused() {
+    let (fleet, proxy) = start(&[Quirk::UndeletablePacks]);
+    add(&fleet, &proxy, &[]).well();
+    join(&fleet);
+    let old = fleet.back_up("a").well()["snapshot"].as_str().unwrap().to_owned();
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 2 });
+    fleet.back_up("a").well();
+    published(&fleet);
+    fleet.operator(&["snapshot", "forget", "--client", "a", &old, "--now", "--yes"]).well();
+
+    let stopped = fleet.operator(&["storage", "prune", "--now"]);
+    stopped.fails(1, "invalid", &["the prune did not finish", "it stopped", "AccessDenied"]);
+}
+
+#[test]
+#[ignore = "variation"]
 fn each_upload_header_is_adapted_alone_and_again_when_the_bucket_changes() {
     let (fleet, proxy) = start(&[]);
     add(&fleet, &proxy, &[]).well();

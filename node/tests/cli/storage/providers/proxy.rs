@@ -55,6 +55,8 @@ pub enum Quirk {
     UnknownKeyOnce,
     /// IAM refuses to create keys.
     NoNewKeys,
+    /// The large packs may not be deleted, but all other objects may.
+    UndeletablePacks,
 }
 
 pub const SESSION_TOKEN: &str = "the-session-token";
@@ -281,6 +283,9 @@ fn refusal(state: &Mutex<State>, request: &Request) -> Option<Vec<u8>> {
         Quirk::UnknownKeyOnce if is_put && state.quirks.remove(&quirk) => request.error(403, "InvalidAccessKeyId", ""),
         Quirk::OldVersionsRule if request.target.contains("lifecycle") => request.answer(200, "", OLD_VERSIONS_RULE),
         Quirk::NoTrash if request.method == "DELETE" && path.contains("/probe/") => request.answer(204, "", ""),
+        Quirk::UndeletablePacks if request.method == "DELETE" && state.packs.contains(&path) => {
+            request.error(403, "AccessDenied", "Access Denied.")
+        }
         Quirk::CopySource if has("x-amz-copy-source") => {
             state.copies.push(path.clone());
             request.answer(200, "", "")
