@@ -162,7 +162,11 @@ fn each_witness_reveals_a_rollback_and_an_interrupted_cure_continues() {
     let known = witnesses(&server.path(&format!("image/{REPOSITORY}")));
     let in_image = |path: &PathBuf| server.path("").join(path.strip_prefix(server.path("image")).unwrap());
     let known: Vec<PathBuf> = known.iter().map(in_image).collect();
+    // The first checks fail, as they do if the disk is mounted late.
+    server.tool("mv", &format!("{REPOSITORY}/nuthatch= marker"));
     server.start();
+    assert_ne!(server.run("backup --retry-for 1s").code, 0);
+    server.tool("mv", &format!("marker {REPOSITORY}/nuthatch="));
     await_rollback_issue(&server, "the ledger backup of");
     server.stop();
     without_later_witnesses(&server.path(REPOSITORY), &known, || {
