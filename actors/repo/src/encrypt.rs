@@ -14,11 +14,16 @@ use protocol::{
 };
 use zstd::bulk::Compressor;
 
-use crate::{error::RepoError, keys::RepoKeys};
+use crate::{error::RepoError, keys::RepoKeys, randomness};
+
+/// The level for data that looks random. A higher one would take up to forty times as long to gain nothing.
+const FASTEST_LEVEL: i32 = 1;
 
 /// Encrypts chunks, reusing one compression context.
 pub struct ChunkEncryptor {
     compressor: Option<Compressor<'static>>,
+    /// Present if the domain has a slower level than `FASTEST_LEVEL`.
+    fast_compressor: Option<Compressor<'static>>,
     /// The compressed body of the last node or manifest.
     compressed: Vec<u8>,
 }
@@ -26,13 +31,16 @@ pub struct ChunkEncryptor {
 impl ChunkEncryptor {
     /// Creates an encryptor with the domain's compression.
     pub fn new(codec: Codec) -> Result<Self, RepoError> {
-        let compressor = match codec {
-            Codec::Raw => None,
-            Codec::Zstd(level) => Some(Compressor::new(level).map_err(|error| {
-                RepoError::invalid(format!("the domain's compression level {level} cannot be used")).because(error)
-            })?),
+        let Codec::Zstd(level) = codec else {
+            return Ok(Self { compressor: None, fast_compressor: None, compressed: Vec::new() });
         };
-        Ok(Self { compressor, compressed: Vec::new() })
+        let compressor_at = |level| {
+            Compressor::new(level).map_err(|error| {
+                RepoError::invalid(format!("the domain's compression level {level} cannot be used")).because(error)
+            })
+        };
+        let fast_compressor = if level > FASTEST_LEVEL { Some(compressor_at(FASTEST_LEVEL)?) } else { None };
+        Ok(Self { compressor: Some(compressor_at(level)?), fast_compressor, compressed: Vec::new() })
     }
 
     /// Compresses `plain` if that shrinks it, encrypts it and appends it to `out`. `key` must be derived from `plain`
@@ -58,7 +66,8 @@ impl ChunkEncryptor {
     fn append_encrypted(&mut self, cipher: Cipher, key: &MessageKey, plain: &[u8], out: &mut Vec<u8>) -> ChunkId {
         let start = out.len();
         chunk::begin(out, PayloadCodec::Zstd, plain.len());
-        if !append_compressed(self.compressor.as_mut(), plain, out) {
+        let fast_compressor = self.fast_compressor.as_mut().filter(|_| randomness::is_random_throughout(plain));
+        if !append_compressed(fast_compressor.or(self.compressor.as_mut()), plain, out) {
             out.truncate(start);
             chunk::begin(out, PayloadCodec::Raw, plain.len());
             out.extend_from_slice(plain);

@@ -73,6 +73,7 @@ pub mod packs;
 mod paths;
 mod problems;
 mod progress;
+mod randomness;
 mod recheck;
 mod region;
 mod relay;

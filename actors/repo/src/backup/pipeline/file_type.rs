@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
+use crate::randomness::{self, SAMPLE_BYTES};
+
 /// The bytes that are examined. They follow the header that most encrypting programs write.
-const EXAMINED_BYTES: Range<usize> = 256..512;
-/// Random bytes have 162 different values in the window, and almost never fewer than this. Text has under 100.
-const RANDOM_VALUES_MIN: usize = 140;
+const EXAMINED_BYTES: Range<usize> = 256..256 + SAMPLE_BYTES;
 
 /// The starts of common formats whose content looks random as well.
 const COMPRESSED_SIGNATURES: [&[u8]; 33] = [
@@ -52,11 +52,5 @@ const COMPRESSED_SIGNATURES: [&[u8]; 33] = [
 /// and it lacks the signature of a compressed format. A file that is too short to examine does not count.
 pub(super) fn looks_encrypted(first_chunk: &[u8]) -> bool {
     let Some(window) = first_chunk.get(EXAMINED_BYTES) else { return false };
-    let mut is_present = [false; 256];
-    for byte in window.iter() {
-        is_present[usize::from(*byte)] = true;
-    }
-    let distinct_values = is_present.into_iter().filter(|is_present| *is_present).count();
-    distinct_values >= RANDOM_VALUES_MIN
-        && !COMPRESSED_SIGNATURES.iter().any(|signature| first_chunk.starts_with(signature))
+    randomness::is_random(window) && !COMPRESSED_SIGNATURES.iter().any(|signature| first_chunk.starts_with(signature))
 }
