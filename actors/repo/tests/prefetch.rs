@@ -197,6 +197,8 @@ async fn workers_make_the_calls_of_first_and_unchanged_backups_once() {
 #[tokio::test]
 async fn thirty_two_directories_are_listed_at_once() {
     let mut world = world(Pool::Threads);
+    // Many workers start only after many slow calls.
+    write_files(&world, "/src/1", 100);
     for number in 0..100 {
         write_files(&world, &format!("/src/d{number}"), 1);
     }
@@ -216,7 +218,7 @@ async fn thirty_two_directories_are_listed_at_once() {
             counted.fetch_add(usize::from(waited.timed_out()), SeqCst);
         }
     });
-    assert_eq!(world.backup(&["/src"]).await.stats.files, 110);
+    assert_eq!(world.backup(&["/src"]).await.stats.files, 210);
     assert_eq!(timeouts.load(SeqCst), 0);
 }
 

@@ -160,6 +160,11 @@ pub trait SourceFile: Any + Send {
     fn metadata(&self) -> io::Result<Metadata>;
     /// Reads up to `buffer.len()` bytes; 0 at the end.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize>;
+    /// Has the system fetch the first `len` bytes from the disk, without waiting for them. Returns whether it knows that
+    /// they were not in memory.
+    fn start_fetching(&self, _len: u64) -> bool {
+        false
+    }
     /// The next range of data at or after `offset`, or `None` if only a hole or nothing remains. On a file system
     /// without sparse files, the whole file is data.
     fn data_after(&self, offset: u64) -> io::Result<Option<Range<u64>>>;

@@ -19,7 +19,7 @@ use rustix::{
         Advice, AtFlags, FileType, IFlags, Mode, OFlags, RawDir, SeekFrom, Stat, Statx, StatxFlags, StatxTimestamp,
         makedev,
     },
-    io::Errno,
+    io::{Errno, ReadWriteFlags},
     path::Arg,
     thread::CapabilitySet,
 };
@@ -102,6 +102,21 @@ pub fn prepare_read(file: BorrowedFd<'_>, stat: &Stat) -> io::Result<()> {
         let _ = rustix::fs::fadvise(file, 0, None, Advice::Sequential);
     }
     Ok(())
+}
+
+/// The bytes that the kernel reads ahead at least when a file is read from its start.
+const FIRST_READ_AHEAD_BYTES: u64 = 16 << 10;
+
+/// Starts to read the first bytes of a file into the page cache. Returns whether its first page was absent.
+pub fn start_fetching(file: BorrowedFd<'_>, len: u64) -> bool {
+    // A read that may not wait starts the kernel's read-ahead, which covers a short file.
+    let probe = rustix::io::preadv2(file, &mut [io::IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
+    let is_absent = probe == Err(Errno::AGAIN);
+    if probe.is_err() && (len > FIRST_READ_AHEAD_BYTES || !is_absent) {
+        // This is only advice. The read that follows reports errors.
+        let _ = rustix::fs::fadvise(file, 0, NonZero::new(len), Advice::WillNeed);
+    }
+    is_absent
 }
 
 /// Starts to write the file's cached pages to disk, and releases those that have been written. The disk then works

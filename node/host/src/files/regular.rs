@@ -69,6 +69,11 @@ impl SourceFile for HostSourceFile {
         Ok(read)
     }
 
+    #[cfg(target_os = "linux")]
+    fn start_fetching(&self, len: u64) -> bool {
+        system::start_fetching(self.file.as_fd(), len)
+    }
+
     fn data_after(&self, offset: u64) -> io::Result<Option<Range<u64>>> {
         // A compressed file on macOS keeps its content outside its data fork, and must not be taken for a hole.
         let data_start = if cfg!(target_os = "macos") {

@@ -454,6 +454,10 @@ impl SourceFile for RedirectedFile {
         self.inner.read(buffer)
     }
 
+    fn start_fetching(&self, len: u64) -> bool {
+        self.inner.start_fetching(len)
+    }
+
     fn data_after(&self, offset: u64) -> io::Result<Option<Range<u64>>> {
         self.inner.data_after(offset)
     }

@@ -14,6 +14,9 @@ use crate::{
 /// A file that changed less than this before it was opened is expected to change again.
 const RECENT_CHANGE_SECS: i64 = 5;
 
+/// Asking whether a file is in memory costs a system call, so only one in this many is checked.
+const FILES_PER_CACHE_CHECK: u64 = 8;
+
 /// Opens files for reading.
 pub struct FileOpener {
     files: Arc<dyn Files>,
@@ -21,11 +24,12 @@ pub struct FileOpener {
     latency: Arc<LatencyScore>,
     mappings: MappedFileCache,
     is_dry_run: bool,
+    opened_count: u64,
 }
 
 impl FileOpener {
     pub fn new(files: Arc<dyn Files>, clock: Arc<dyn Clock>, latency: Arc<LatencyScore>, is_dry_run: bool) -> Self {
-        Self { files, clock, latency, mappings: MappedFileCache::default(), is_dry_run }
+        Self { files, clock, latency, mappings: MappedFileCache::default(), is_dry_run, opened_count: 0 }
     }
 
     pub fn now(&self) -> UnixMillis {
@@ -60,6 +64,11 @@ impl FileOpener {
             self.latency.time_call(|| stack.current_dir()?.file(paths::to_entry_name(name)?))?
         };
         let mut metadata = file.metadata()?;
+        self.opened_count += 1;
+        let is_in_new_directory = stack.current().is_some_and(|frame| frame.is_new);
+        if is_in_new_directory && !self.is_dry_run && self.opened_count.is_multiple_of(FILES_PER_CACHE_CHECK) {
+            self.latency.start_fetching(&*file, 1);
+        }
         // The times of a device node do not follow its content.
         let may_trust_timestamps = !is_device && !self.is_dry_run;
         if may_trust_timestamps && self.mappings.sample_if_needed(&*self.files, &*self.clock, &metadata, stat_time) {

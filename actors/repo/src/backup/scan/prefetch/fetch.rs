@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use env::{
     Clock,
-    files::{Directory, Kind, Metadata, Name, Names, Xattr},
+    files::{Directory, Kind, Metadata, Name, Names, SourceFile, Xattr},
 };
 use protocol::{
     codec::blob::Blob,
@@ -48,6 +48,9 @@ pub const ENTRY_WEIGHT: usize = 4 << 10;
 /// The further weight of an open directory, which bounds the number of descriptors.
 const DESCRIPTOR_WEIGHT: usize = 7 * ENTRY_WEIGHT;
 
+/// The start of a longer file is fetched into the system's cache, after which its own read-ahead takes over.
+const FETCHED_BYTES_MAX: u64 = 1 << 20;
+
 /// The state of the walk that a directory shares with its prefetched subdirectories.
 pub struct PrefetchScope {
     pub sources: Vec<WalkedSource>,
@@ -83,6 +86,10 @@ pub enum PrefetchedDetail {
     None,
     Directory(Box<ListedDirectory>),
     File(Box<PrefetchedFile>),
+    /// A small file whose content is on its way from the disk. The walk never sees this.
+    OpenedFile(Box<OpenedFile>),
+    /// A longer file, of which this many bytes are fetched.
+    FetchedFile(usize),
     Symlink {
         target: Blob,
         xattrs: Vec<Xattr>,
@@ -106,7 +113,40 @@ pub struct PrefetchedFile {
     pub stat_time: UnixMillis,
 }
 
+pub struct OpenedFile {
+    file: Box<dyn SourceFile>,
+    metadata: Metadata,
+    stat_time: UnixMillis,
+}
+
+impl OpenedFile {
+    /// Copies the file into memory. Returns `None`, which leaves it to the walk, if it cannot be read or has changed.
+    fn read(self) -> Option<PrefetchedFile> {
+        let Self { mut file, metadata, stat_time } = self;
+        // A file that is generated on read has content in spite of a length of 0.
+        let bytes = read_start_and_rewind(&mut *file, metadata.len.max(1)).ok()?;
+        let is_complete = bytes.len() as u64 == metadata.len;
+        let copy = FileCopy::new(bytes, &*file, &metadata);
+
+        let metadata_after = file.metadata().ok()?;
+        let is_intact = is_complete && is_same_version(&metadata, &metadata_after);
+        is_intact.then_some(PrefetchedFile { copy, metadata: metadata_after, stat_time })
+    }
+}
+
 impl PrefetchedEntry {
+    /// Whether [`Self::read_opened_file`] must follow.
+    pub fn has_opened_file(&self) -> bool {
+        matches!(self.detail, PrefetchedDetail::OpenedFile(_))
+    }
+
+    /// Replaces an opened file with its content.
+    pub fn read_opened_file(self) -> Self {
+        let PrefetchedDetail::OpenedFile(opened) = self.detail else { return self };
+        let detail = opened.read().map(|file| PrefetchedDetail::File(Box::new(file)));
+        Self { metadata: self.metadata, detail: detail.unwrap_or_default() }
+    }
+
     /// Its share of the window, in bytes. This is at least its memory.
     pub fn weight(&self) -> usize {
         let detail = match &self.detail {
@@ -117,6 +157,9 @@ impl PrefetchedEntry {
                 DESCRIPTOR_WEIGHT + 2 * names + listed_dir.opened.xattrs.as_deref().map_or(0, xattrs_memory_bytes)
             }
             PrefetchedDetail::File(file) => file.copy.memory_bytes(),
+            PrefetchedDetail::OpenedFile(opened) => opened.metadata.len as usize,
+            // These bytes are in the system's cache, of which the window may take more than of our memory.
+            PrefetchedDetail::FetchedFile(len) => len / 4,
             PrefetchedDetail::Symlink { target, xattrs } => target.0.len() + xattrs_memory_bytes(xattrs),
         };
         ENTRY_WEIGHT + detail
@@ -145,7 +188,7 @@ impl EntryFetcher {
         let detail = match metadata.kind {
             _ if self.protected_dirs.protection_of_entry(&*parent.directory, &path, &metadata).is_some() => None,
             Kind::Directory => self.list_subdirectory(parent, name, &path, &metadata),
-            Kind::File if parent.scope.reads_files => self.read_small_file(parent, name, &path, &metadata, stat_time),
+            Kind::File if parent.scope.reads_files => self.start_fetching(parent, name, &path, &metadata, stat_time),
             Kind::Symlink => read_link(&*parent.directory, name),
             _ => None,
         };
@@ -216,9 +259,9 @@ impl EntryFetcher {
         Some(PrefetchedDetail::Directory(Box::new(ListedDirectory { opened, names, listed_at, is_queued })))
     }
 
-    /// Copies a small file into memory ahead of the walk. Returns `None`, which leaves the file to the walk, if it
-    /// needs special handling, cannot be read, or changes meanwhile.
-    fn read_small_file(
+    /// Opens a file, and has the system fetch its start. Returns `None`, which leaves the file to the walk, if it needs
+    /// special handling or cannot be opened.
+    fn start_fetching(
         &self,
         parent: &PrefetchListing,
         name: Name<'_>,
@@ -226,9 +269,8 @@ impl EntryFetcher {
         metadata: &Metadata,
         stat_time: UnixMillis,
     ) -> Option<PrefetchedDetail> {
-        // The walk handles holes, hard links and SQLite journals itself, and a cloud-only file must not be downloaded.
-        let is_eligible = metadata.len < HOLE_BYTES_MIN
-            && metadata.links == 1
+        // The walk handles hard links and SQLite journals itself, and a cloud-only file must not be downloaded.
+        let is_eligible = metadata.links == 1
             && !metadata.is_cloud_only
             && is_unchanged_for(metadata, TIMESTAMP_TICK_MS, stat_time)
             && !is_journal_name(name.as_os().as_encoded_bytes())
@@ -236,16 +278,14 @@ impl EntryFetcher {
         if !is_eligible {
             return None;
         }
-        let mut file = self.latency.time_call(|| parent.directory.file(name)).ok()?;
-        // A file that is generated on read has content in spite of a length of 0.
-        let bytes = read_start_and_rewind(&mut *file, metadata.len.max(1)).ok()?;
-        let is_complete = bytes.len() as u64 == metadata.len;
-        let copy = FileCopy::new(bytes, &*file, metadata);
-
-        let metadata_after = file.metadata().ok()?;
-        let is_intact = is_complete && is_same_version(metadata, &metadata_after);
-        is_intact
-            .then(|| PrefetchedDetail::File(Box::new(PrefetchedFile { copy, metadata: metadata_after, stat_time })))
+        let file = self.latency.time_call(|| parent.directory.file(name)).ok()?;
+        let fetched_len = metadata.len.min(FETCHED_BYTES_MAX);
+        self.latency.start_fetching(&*file, fetched_len);
+        // The walk reads a file that may have holes itself.
+        if metadata.len >= HOLE_BYTES_MIN {
+            return Some(PrefetchedDetail::FetchedFile(fetched_len as usize));
+        }
+        Some(PrefetchedDetail::OpenedFile(Box::new(OpenedFile { file, metadata: metadata.clone(), stat_time })))
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
 
 use env::{
     Clock,
-    files::{Directory, Names},
+    files::{Directory, Names, SourceFile},
 };
 
 /// A call that takes this long has waited for a disk or a server.
@@ -30,16 +30,22 @@ const POINTS_MAX: u32 = 50;
 const START_SCORE: u32 = 8 * POINTS_MAX;
 /// The highest score, and so the most fast calls before prefetching stops.
 const SCORE_MAX: u32 = 4096;
+/// Few workers suffice until slow calls outweigh the files that the system fetches in the background by this many.
+const FETCH_LEAD_INITIAL: u32 = 128;
+const FETCH_LEAD_MAX: u32 = 1024;
+/// The weight of a slow call against such a file. A server makes at least one call for each file slow.
+const SLOW_CALL_WEIGHT: u32 = 2;
 
 /// The score of the recent calls of the walk and its prefetcher.
 pub struct LatencyScore {
     clock: Arc<dyn Clock>,
     score: AtomicU32,
+    fetch_lead: AtomicU32,
 }
 
 impl LatencyScore {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, score: AtomicU32::new(0) }
+        Self { clock, score: AtomicU32::new(0), fetch_lead: AtomicU32::new(FETCH_LEAD_INITIAL) }
     }
 
     /// Makes one file system call, and records its duration.
@@ -60,6 +66,20 @@ impl LatencyScore {
         Ok(names)
     }
 
+    /// Has the system fetch the start of a file. A fast disk answers within `SLOW_CALL`, and a fetched file at once, so
+    /// the score rises for each file that was not in memory.
+    pub fn start_fetching(&self, file: &dyn SourceFile, len: u64) {
+        if file.start_fetching(len) {
+            self.score.store(SCORE_MAX.min(self.score.load(Relaxed) + POINTS_MAX), Relaxed);
+            self.fetch_lead.store(FETCH_LEAD_MAX.min(self.fetch_lead.load(Relaxed) + 1), Relaxed);
+        }
+    }
+
+    /// Whether the workers mostly wait in their calls, so that it takes many to keep the file system busy.
+    pub fn needs_many_workers(&self) -> bool {
+        self.fetch_lead.load(Relaxed) == 0
+    }
+
     /// Whether prefetching should start.
     pub fn is_high(&self) -> bool {
         self.score.load(Relaxed) >= START_SCORE
@@ -76,6 +96,7 @@ impl LatencyScore {
         let elapsed = self.clock.monotonic().saturating_sub(started_at);
         let score = self.score.load(Relaxed);
         let score = if elapsed >= slow_threshold {
+            self.fetch_lead.store(self.fetch_lead.load(Relaxed).saturating_sub(SLOW_CALL_WEIGHT), Relaxed);
             score + POINTS_MAX.min(elapsed.div_duration_f32(HANDOVER_COST) as u32)
         } else {
             score.saturating_sub(1)

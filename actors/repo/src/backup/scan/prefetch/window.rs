@@ -77,16 +77,17 @@ impl PrefetchWindow {
         }
     }
 
-    /// Whether [`Self::claim`] would return a task.
-    pub fn has_task(&self) -> bool {
+    /// Whether there is an entry to claim, and space for this many ordinary ones after it.
+    pub fn has_task(&self, further_entries: usize) -> bool {
         let Some((key, _)) = self.unclaimed.first_key_value() else { return false };
+        let weight_max = AHEAD_WEIGHT.saturating_sub(further_entries * ENTRY_WEIGHT);
         let weight_after_task = || self.slots.range(key..).map(|(_, slot)| slot.weight).sum::<usize>();
-        self.weight < AHEAD_WEIGHT || self.weight - weight_after_task() < AHEAD_WEIGHT
+        self.weight < weight_max || self.weight - weight_after_task() < weight_max
     }
 
     /// Claims the earliest entry, unless it is too far ahead.
     pub fn claim(&mut self) -> Option<PrefetchTask> {
-        if !self.has_task() {
+        if !self.has_task(0) {
             return None;
         }
         let (key, cursor) = self.unclaimed.pop_first()?;
@@ -96,18 +97,28 @@ impl PrefetchWindow {
         Some(PrefetchTask { key, cursor })
     }
 
-    /// Stores the result of a task, unless its slot was dropped in the meantime.
-    pub fn store_result(&mut self, task: &PrefetchTask, result: PrefetchedEntry, listing: Option<PrefetchListing>) {
-        let Some(slot) = self.slots.get_mut(&task.key) else { return };
+    /// Gives the slot of a task the weight of this result. Returns `None` if the slot was dropped in the meantime.
+    fn weigh_slot(&mut self, task: &PrefetchTask, result: &PrefetchedEntry) -> Option<&mut PrefetchSlot> {
+        let slot = self.slots.get_mut(&task.key)?;
         // The slot was dropped and claimed again while this task ran.
         if slot.result.is_some() || !Arc::ptr_eq(&slot.cursor.listing, &task.cursor.listing) {
-            return;
+            return None;
         }
+        self.weight -= slot.weight;
         slot.weight = result.weight();
-        slot.result = Some(result);
-        // The base weight was counted when the task was claimed.
-        self.weight += slot.weight - ENTRY_WEIGHT;
+        self.weight += slot.weight;
+        Some(slot)
+    }
 
+    /// Counts the content of an opened file before it is read.
+    pub fn reserve_for(&mut self, task: &PrefetchTask, opened: &PrefetchedEntry) {
+        self.weigh_slot(task, opened);
+    }
+
+    /// Stores the result of a task, unless its slot was dropped in the meantime.
+    pub fn store_result(&mut self, task: &PrefetchTask, result: PrefetchedEntry, listing: Option<PrefetchListing>) {
+        let Some(slot) = self.weigh_slot(task, &result) else { return };
+        slot.result = Some(result);
         if let Some(listing) = listing {
             self.queue(ListingPosition { listing: Arc::new(listing), index: 0 });
         }

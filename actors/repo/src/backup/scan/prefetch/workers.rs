@@ -1,9 +1,12 @@
 //! The workers that fill the window.
 //!
-//! Invariant: a worker never waits for the walk, and the walk waits only for a call that has begun. The walk therefore
+//! A worker opens several small files before it reads the first, so that the disk fetches them while no thread waits.
+//!
+//! Invariant: a worker never waits for the walk, and the walk waits only for a worker that is running. The walk therefore
 //! finishes with any number of threads, and also if workers run inline.
 
 use std::{
+    collections::VecDeque,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
 };
@@ -13,11 +16,18 @@ use protocol::path::Path;
 
 use super::{
     fetch::{EntryFetcher, PrefetchListing, PrefetchedEntry},
-    window::{ListingPosition, PrefetchWindow, WalkOrderKey},
+    window::{ListingPosition, PrefetchTask, PrefetchWindow, WalkOrderKey},
 };
 
 /// The most concurrent calls. In small directories a file takes two calls, so 1 ms allows 16,000 files a second.
 const WORKERS_MAX: usize = 32;
+/// The workers for a disk that fetches files in the background. Each thread keeps about 2 MiB of freed copies.
+const FEW_WORKERS: usize = 3;
+/// Each worker needs space for this many entries to start, because waking a thread costs as much as reading a file.
+/// Few workers therefore run if the disk keeps up with the walk.
+const ENTRIES_PER_WORKER: usize = 24;
+/// With this many opened files waiting to be read, each worker opens only one at a time. Each takes a descriptor.
+const OPENED_FILES_MAX: usize = 64;
 
 /// The walk's handle to the workers. When it is dropped, each stops after its current entry.
 pub struct PrefetchWorkers(Arc<PrefetchShared>);
@@ -33,6 +43,7 @@ struct PrefetchShared {
 struct PrefetchState {
     window: PrefetchWindow,
     worker_count: usize,
+    opened_count: usize,
 }
 
 impl PrefetchWorkers {
@@ -83,7 +94,8 @@ impl PrefetchShared {
 
     /// Starts a worker if there is a task for it. That worker starts the next.
     fn unlock_and_add_worker(self: &Arc<Self>, mut state: MutexGuard<'_, PrefetchState>) {
-        if state.worker_count == WORKERS_MAX || !state.window.has_task() {
+        let workers_max = if self.fetcher.latency.needs_many_workers() { WORKERS_MAX } else { FEW_WORKERS };
+        if state.worker_count >= workers_max || !state.window.has_task((state.worker_count + 1) * ENTRIES_PER_WORKER) {
             return;
         }
         state.worker_count += 1;
@@ -93,20 +105,52 @@ impl PrefetchShared {
     }
 
     fn run_worker(self: &Arc<Self>) {
+        let mut opened_files = VecDeque::new();
         let mut state = self.lock();
-        while let Some(task) = state.window.claim() {
-            self.unlock_and_add_worker(state);
-            // A panic must not leave the walk waiting. The walk repeats the calls, as it does after an error.
-            let fetch = AssertUnwindSafe(|| self.fetcher.fetch(&task.cursor.listing, task.cursor.index));
-            let (result, listing) = catch_unwind(fetch).ok().flatten().unwrap_or_default();
-
-            state = self.lock();
-            // The walk can only be waiting for the earliest entry. It wakes up once the lock is released.
-            if state.window.is_first(&task) {
-                self.first_task_finished.notify_one();
+        loop {
+            let may_open = opened_files.is_empty() || state.opened_count < OPENED_FILES_MAX;
+            let new_task = if may_open { state.window.claim() } else { None };
+            if let Some(task) = new_task {
+                self.unlock_and_add_worker(state);
+                let fetch = || self.fetcher.fetch(&task.cursor.listing, task.cursor.index).unwrap_or_default();
+                let (result, listing) = unless_panicked(fetch);
+                state = self.lock();
+                if result.has_opened_file() {
+                    state.window.reserve_for(&task, &result);
+                    state.opened_count += 1;
+                    opened_files.push_back((task, result));
+                } else {
+                    self.finish_task(&mut state, &task, result, listing);
+                }
+            } else if let Some((task, opened)) = opened_files.pop_front() {
+                drop(state);
+                let result = unless_panicked(|| opened.read_opened_file());
+                state = self.lock();
+                state.opened_count -= 1;
+                self.finish_task(&mut state, &task, result, None);
+            } else {
+                state.worker_count -= 1;
+                return;
             }
-            state.window.store_result(&task, result, listing);
         }
-        state.worker_count -= 1;
     }
+
+    fn finish_task(
+        &self,
+        state: &mut PrefetchState,
+        task: &PrefetchTask,
+        result: PrefetchedEntry,
+        listing: Option<PrefetchListing>,
+    ) {
+        // The walk can only be waiting for the earliest entry. It wakes up once the lock is released.
+        if state.window.is_first(task) {
+            self.first_task_finished.notify_one();
+        }
+        state.window.store_result(task, result, listing);
+    }
+}
+
+/// A panic must not leave the walk waiting. The walk repeats the calls, as it does after an error.
+fn unless_panicked<T: Default>(calls: impl FnOnce() -> T) -> T {
+    catch_unwind(AssertUnwindSafe(calls)).unwrap_or_default()
 }
