@@ -30,6 +30,8 @@ const GROUP_BLOCKS: usize = 16;
 const GROUPS_IN_FLIGHT: usize = 2;
 /// The most chunks of a block that are looked up in its slices. For more, decrypting the whole block is cheaper.
 const SLICE_LOOKUPS_MAX: usize = 64;
+/// The blocks whose slices are read before other tasks get their turn.
+const BLOCKS_PER_YIELD: usize = 8;
 
 type BlockRows<R> = Arc<Vec<R>>;
 
@@ -75,12 +77,14 @@ impl ChunkIndex {
     ) -> Result<Vec<(usize, ChunkRow)>, RepoError> {
         let mut matching_rows = Vec::new();
         let mut block_numbers = Vec::new();
-        for (&block_number, positions) in chunks_by_block {
+        for (count, (&block_number, positions)) in (1..).zip(chunks_by_block) {
             match self.find_in_slices(&(loaded.name, ChunkRow::KIND, block_number), ids, positions) {
                 Some(rows) => {
                     matching_rows.extend(rows);
                     // Slices are read on this thread, which a slow disk must not keep from cancellation and timers.
-                    tokio::task::yield_now().await;
+                    if count % BLOCKS_PER_YIELD == 0 {
+                        tokio::task::yield_now().await;
+                    }
                 }
                 None => block_numbers.push(block_number),
             }
@@ -111,11 +115,11 @@ impl ChunkIndex {
         if positions.len() > SLICE_LOOKUPS_MAX {
             return None;
         }
-        let mut matching_rows = Vec::new();
-        for &position in positions {
-            let rows = self.sliced_blocks.rows_around(key, &ids[position])?;
-            matching_rows.extend(rows_of_chunk(&rows, &ids[position]).map(|row| (position, row)));
-        }
+        let mut matching_rows = Vec::with_capacity(positions.len());
+        let wanted = positions.iter().map(|position| (*position, &ids[*position]));
+        self.sliced_blocks.find_rows(key, wanted, &mut |position, rows| {
+            matching_rows.extend(rows_of_chunk(rows, &ids[position]).map(|row| (position, row)));
+        })?;
         Some(matching_rows)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Chunk ids are random, so each batch of a long run needs a few rows from nearly every block of a large index. A block
 //! can only be authenticated as a whole, which would make the cost of a batch grow with the index. A slice costs about
-//! a sixtieth of that.
+//! a hundredth of that.
 //!
 //! Invariant: slices hold the rows of an authenticated block. Each is sealed with a key that only this run has, and with
 //! its position in the file as the nonce. If the file fails in any way, it is given up and lookups read whole blocks.
@@ -10,7 +10,6 @@
 use std::{
     collections::BTreeMap,
     io,
-    ops::Range,
     sync::{Arc, Mutex},
 };
 
@@ -28,11 +27,13 @@ use protocol::{
 use super::{cache::BlockKey, lock};
 
 /// The rows of a slice. With fewer, the system call would dominate a read, and the prefixes would take more memory.
-const SLICE_ROWS: usize = 16;
+const SLICE_ROWS: usize = 8;
+/// For this many chunks, one read of all the slices of a block costs less than a system call for each.
+const LOOKUPS_FOR_ONE_READ: usize = 10;
 /// A block is copied once it has been decrypted this often, so that a short run writes nothing.
 const DECRYPTIONS_BEFORE_COPY: u8 = 4;
-/// The limit on copied blocks, which covers about as many chunks as `limits::INDEX_HEADS_BYTES_MAX`. They take 55 MB of
-/// memory and 6.6 GB of disk.
+/// The limit on copied blocks, which covers about as many chunks as `limits::INDEX_HEADS_BYTES_MAX`. They take 90 MB of
+/// memory and 6.7 GB of disk.
 const BLOCKS_MAX: usize = 96 << 10;
 /// The free space that the file leaves. It is more than a spool leaves, because saving downloads matters more.
 const RESERVED_BYTES: u64 = 1 << 30;
@@ -88,26 +89,29 @@ impl SlicedBlocks {
         lock(&self.state).blocks.contains_key(key)
     }
 
-    /// Returns some sorted rows of a block, which include all that it has of this chunk. `None` if it has no copy.
-    pub fn rows_around(&self, key: &BlockKey, id: &ChunkId) -> Option<Vec<ChunkRow>> {
+    /// Passes the rows that a block has of each chunk to `on_rows`, with the number that comes with its id. Returns
+    /// `None` if the block has no copy.
+    pub fn find_rows<'a>(
+        &self,
+        key: &BlockKey,
+        wanted: impl ExactSizeIterator<Item = (usize, &'a ChunkId)>,
+        on_rows: &mut dyn FnMut(usize, &[ChunkRow]),
+    ) -> Option<()> {
         let block = lock(&self.state).blocks.get(key)?.clone();
-        let prefix = id.leading_bits();
-        // The rows of the chunk may begin in the last slice whose prefix is smaller.
-        let start = block.first_prefixes.partition_point(|first| *first < prefix).saturating_sub(1);
-        let end = block.first_prefixes.partition_point(|first| *first <= prefix);
-        self.read_or_give_up(&block, start..end)
+        block.find_rows(wanted, on_rows).inspect_err(|error| self.give_up(error)).ok()
     }
 
     /// Returns the row at a position in a block. `None` if the block has no copy.
     pub fn row_at<R: IndexRow>(&self, key: &BlockKey, row_position: usize) -> Option<R> {
         let block = lock(&self.state).blocks.get(key).filter(|block| row_position < block.row_count)?.clone();
-        let slice_number = row_position / SLICE_ROWS;
-        let rows = self.read_or_give_up(&block, slice_number..slice_number + 1)?;
-        rows.get(row_position % SLICE_ROWS).copied()
-    }
-
-    fn read_or_give_up<R: IndexRow>(&self, block: &SlicedBlock, slice_numbers: Range<usize>) -> Option<Vec<R>> {
-        block.read(slice_numbers).inspect_err(|error| self.give_up(error)).ok()
+        let mut buffer = Vec::new();
+        let slice = block.open_slice::<R>(row_position / SLICE_ROWS, None, &mut buffer);
+        slice
+            .inspect_err(|error| self.give_up(error))
+            .ok()?
+            .chunks(R::LEN)
+            .nth(row_position % SLICE_ROWS)
+            .and_then(R::read)
     }
 
     pub fn record_decryption(&self, key: &BlockKey) {
@@ -218,22 +222,52 @@ impl SliceFile {
 }
 
 impl SlicedBlock {
-    /// Returns the rows of these slices. Like the spool, it reads on this thread, because a change of threads would
-    /// cost more than the read.
-    fn read<R: IndexRow>(&self, slice_numbers: Range<usize>) -> io::Result<Vec<R>> {
-        let mut rows = Vec::with_capacity(slice_numbers.len() * SLICE_ROWS);
-        for slice_number in slice_numbers {
-            let position = self.start + (slice_number * (SLICE_ROWS * R::LEN + TAG_LEN)) as u64;
-            let row_count = SLICE_ROWS.min(self.row_count - slice_number * SLICE_ROWS);
-            let mut sealed = vec![0; row_count * R::LEN + TAG_LEN];
-            self.file.file.read_at(position, &mut sealed)?;
-
-            let plain = CIPHER.open(&self.file.key, nonce_at(position), &mut sealed);
-            for row in plain.ok_or(io::ErrorKind::InvalidData)?.chunks(R::LEN) {
-                rows.push(R::read(row).ok_or(io::ErrorKind::InvalidData)?);
-            }
+    /// Like the spool, it reads on this thread, because a change of threads would cost more than the read.
+    fn find_rows<'a>(
+        &self,
+        wanted: impl ExactSizeIterator<Item = (usize, &'a ChunkId)>,
+        on_rows: &mut dyn FnMut(usize, &[ChunkRow]),
+    ) -> io::Result<()> {
+        let mut all_slices = None;
+        if wanted.len() >= LOOKUPS_FOR_ONE_READ {
+            let len = self.row_count * ChunkRow::LEN + self.first_prefixes.len() * TAG_LEN;
+            self.file.file.read_at(self.start, all_slices.insert(vec![0; len]))?;
         }
-        Ok(rows)
+        let mut buffer = Vec::new();
+        let mut rows = Vec::new();
+        for (number, id) in wanted {
+            let prefix = id.leading_bits();
+            // The rows of the chunk may begin in the last slice whose prefix is smaller.
+            let first_slice = self.first_prefixes.partition_point(|first| *first < prefix).saturating_sub(1);
+            let slice_count = self.first_prefixes[first_slice..].iter().take_while(|first| **first <= prefix).count();
+            rows.clear();
+            for slice_number in first_slice..first_slice + slice_count {
+                let slice = self.open_slice::<ChunkRow>(slice_number, all_slices.as_deref(), &mut buffer)?;
+                for row in slice.chunks(ChunkRow::LEN).filter(|row| row.first_chunk() == Some(&id.0)) {
+                    rows.push(ChunkRow::read(row).ok_or(io::ErrorKind::InvalidData)?);
+                }
+            }
+            on_rows(number, &rows);
+        }
+        Ok(())
+    }
+
+    /// Decrypts a slice into `buffer`, and returns its encoded rows. It is read from the file unless `all_slices` has it.
+    fn open_slice<'a, R: IndexRow>(
+        &self,
+        slice_number: usize,
+        all_slices: Option<&[u8]>,
+        buffer: &'a mut Vec<u8>,
+    ) -> io::Result<&'a [u8]> {
+        let offset = slice_number * (SLICE_ROWS * R::LEN + TAG_LEN);
+        let position = self.start + offset as u64;
+        let len = SLICE_ROWS.min(self.row_count - slice_number * SLICE_ROWS) * R::LEN + TAG_LEN;
+        buffer.resize(len, 0);
+        match all_slices {
+            Some(all_slices) => buffer.copy_from_slice(&all_slices[offset..offset + len]),
+            None => self.file.file.read_at(position, buffer)?,
+        }
+        Ok(CIPHER.open(&self.file.key, nonce_at(position), buffer).ok_or(io::ErrorKind::InvalidData)?)
     }
 }
 
@@ -264,11 +298,16 @@ mod tests {
         }
 
         sliced.release_file_if_needed(1 << 10).await;
+        let find = |ids: &[ChunkId]| {
+            let mut found = Vec::new();
+            sliced.find_rows(&key, ids.iter().enumerate(), &mut |_, rows| found.extend_from_slice(rows)).unwrap();
+            found
+        };
         for (position, row) in rows.iter().enumerate() {
             assert_eq!(sliced.row_at(&key, position), Some(*row));
-            assert!(sliced.rows_around(&key, &row.id).unwrap().contains(row));
+            assert_eq!(find(&[row.id]), [*row]);
         }
-        assert_eq!(sliced.rows_around(&key, &row(0).id), Some(Vec::new()));
+        assert_eq!(find(&(0..=101).map(|number| row(number).id).collect::<Vec<_>>()), *rows);
 
         sliced.release_file_if_needed(1 << 20).await;
         assert!(!sliced.contains(&key) && lock(&sliced.writer).file.is_none());
