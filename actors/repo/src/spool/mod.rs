@@ -33,6 +33,9 @@ const MEMORY_BYTES: usize = 8 << 20;
 const MEMORY_BYTES_WITHOUT_FILE: usize = 32 << 20;
 /// The requests of one read at the same time, if parts of its range are already in the spool.
 const GAPS_IN_FLIGHT: usize = 16;
+/// Up to this many pieces below this length are written to the file with one call.
+const JOINED_PIECES_MAX: usize = 16;
+const JOINED_BYTES_MAX: usize = 16 << 10;
 
 /// The use that a spool may make of the disk.
 #[derive(Debug, Clone, Copy)]
@@ -232,10 +235,10 @@ impl<K: Copy + Ord> Spool<K> {
         let spool_file = self.file.clone();
         let cache = self.cache.clone();
         let limits = self.limits;
-        let contents = pieces.iter().map(|(_, bytes)| bytes.clone()).collect();
+        let contents: Vec<Bytes> = pieces.iter().map(|(_, bytes)| bytes.clone()).collect();
         let append = move || {
             let mut spool_file = spool_file.lock().unwrap_or_else(PoisonError::into_inner);
-            spool_file.append(&*cache, limits, &concat_pieces(contents))
+            spool_file.append(&*cache, limits, &contents)
         };
         let AppendedBytes { file, mut position, has_restarted } = run_blocking(&*self.blocking, append).await?;
 
@@ -291,7 +294,7 @@ struct AppendedBytes {
 
 impl SpoolFile {
     /// Appends to the temporary file, which is created on first use and replaced once it has reached its size limit.
-    fn append(&mut self, cache: &dyn Cache, limits: SpoolDiskLimits, bytes: &[u8]) -> io::Result<AppendedBytes> {
+    fn append(&mut self, cache: &dyn Cache, limits: SpoolDiskLimits, pieces: &[Bytes]) -> io::Result<AppendedBytes> {
         let has_restarted = self.len >= limits.file_bytes_max;
         if has_restarted {
             *self = Self::default();
@@ -301,13 +304,20 @@ impl SpoolFile {
             None => self.file.insert(cache.temporary_file()?).clone(),
         };
         // The spool only saves downloads, so it must not take the space that others, such as a restore, need.
-        if file.free_space()? < limits.reserved_bytes.saturating_add(bytes.len() as u64) {
+        let len: usize = pieces.iter().map(Bytes::len).sum();
+        if file.free_space()? < limits.reserved_bytes.saturating_add(len as u64) {
             return Err(io::ErrorKind::StorageFull.into());
         }
 
         let position = self.len;
-        file.write_at(position, bytes)?;
-        self.len += bytes.len() as u64;
+        // Joining all pieces would take as much memory again as their response.
+        for neighbours in pieces.chunk_by(|one, next| one.len().max(next.len()) < JOINED_BYTES_MAX) {
+            for group in neighbours.chunks(JOINED_PIECES_MAX) {
+                let bytes = concat_pieces(group.to_vec());
+                file.write_at(self.len, &bytes)?;
+                self.len += bytes.len() as u64;
+            }
+        }
         Ok(AppendedBytes { file, position, has_restarted })
     }
 }
