@@ -292,6 +292,18 @@ impl RepoKeys {
         up_to_current.next_back().map_or(self.newest_own_secret(), |(newest, _)| Under::Generation(*newest))
     }
 
+    /// The secret that this one has replaced, if the client has it.
+    pub(crate) fn secret_before(&self, secret: Under) -> Option<Under> {
+        match secret {
+            Under::Own(number) => {
+                self.secrets.all_own().find(|own| own.number < number).map(|own| Under::Own(own.number))
+            }
+            Under::Generation(number) => {
+                self.secrets.generations.range(..number).next_back().map(|(earlier, _)| Under::Generation(*earlier))
+            }
+        }
+    }
+
     /// The secret for new tree nodes and private chunks.
     pub(crate) fn newest_own_secret(&self) -> Under {
         Under::Own(self.secrets.own.number)

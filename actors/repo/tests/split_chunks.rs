@@ -71,9 +71,10 @@ impl Server {
     }
 
     async fn assert_restores(&self, path: &str) {
-        let outcome = self.world.restore(None, "/out").await.unwrap();
+        let target = format!("/out{}", self.world.history.len());
+        let outcome = self.world.restore(None, &target).await.unwrap();
         assert_eq!(outcome.problems.count, 0, "{:?}", outcome.problems);
-        assert!(self.world.files.read(format!("/out{path}")) == self.content);
+        assert!(self.world.files.read(format!("{target}{path}")) == self.content);
     }
 
     /// The pieces of the file in the newest snapshot, with its lists expanded.
@@ -105,7 +106,7 @@ async fn scattered_edits_store_little_from_the_second_change_on() {
         assert!(stored < DAILY_BYTES_MAX, "{stored}");
     }
     server.assert_restores(FILE).await;
-    assert!(server.world.verify_all_data().await.damage.is_empty());
+    assert!(server.world.verify_all_data().await.is_intact());
 }
 
 #[tokio::test]

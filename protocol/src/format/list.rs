@@ -18,7 +18,7 @@ pub const INLINE_ITEMS_MAX: usize = 64;
 /// A node is not cut before it has this many items.
 const NODE_ITEMS_MIN: usize = 256;
 /// A node is cut when it has this many: under 300 KiB.
-pub(super) const NODE_ITEMS_MAX: usize = 4096;
+const NODE_ITEMS_MAX: usize = 4096;
 /// One item in 1024 ends a node.
 const NODE_MASK: u32 = 1023;
 
@@ -92,7 +92,7 @@ impl<T: Item> ListBuilder<T> {
 }
 
 /// Whether a node of `len` items ends after `last`: at `NODE_ITEMS_MAX`, or from `NODE_ITEMS_MIN` on at a content-defined boundary.
-fn ends_node<T: Item>(len: usize, last: &T) -> bool {
+pub(super) fn ends_node<T: Item>(len: usize, last: &T) -> bool {
     // An item without a reference, such as a hole, is never a content-defined boundary.
     let is_boundary = last.reference().is_some_and(|(reference, _)| {
         let [a, b, c, d, ..] = reference.key.0;

@@ -1,27 +1,75 @@
 //! Split chunks: a chunk that keeps changing is stored as small chunks, so that its next change costs only a few.
 //!
-//! In the file's pieces, a split chunk is a list node, the *wrapper*, whose only piece is the list of the small chunks.
-//! Readers need not know that. The wrapper exists for orchestrators, which see only the references and the length of a
-//! node. It lets them count a split chunk as one, so that one database does not outnumber all the documents beside it.
+//! Consecutive small chunks of one size share a list node. Above that lie one to three *wrappers*: list nodes whose only
+//! piece is the node below. Readers need not know that. Wrappers exist for orchestrators, which see only the references
+//! and the length of a node. Their number says how many small chunks count as one whole chunk, so that one database does
+//! not outnumber all the documents beside it.
 //!
 //! Invariant: no node with a directory entry is as short as a wrapper.
 
 use crate::format::{
     chunk::ChunkRef,
     content::Piece,
-    list::{Item as _, NODE_ITEMS_MAX},
+    list::{self, Item as _},
     node::{Node, NodeNeeds},
 };
 
-/// The most small chunks that one chunk can become.
-pub const SMALL_CHUNKS_MAX: usize = NODE_ITEMS_MAX;
 /// The greatest stored length of a wrapper.
-pub const WRAPPER_BYTES_MAX: u32 = 166;
+pub const WRAPPER_BYTES_MAX: u32 = 216;
 
-/// Returns the piece that stands for these small chunks. `store` turns a node into a chunk.
-pub fn wrap<E>(small_chunks: &[Piece], store: &mut dyn FnMut(Node) -> Result<ChunkRef, E>) -> Result<Piece, E> {
-    let list = [Piece::parent_item(small_chunks, store(Piece::encode_node(small_chunks))?)];
-    Ok(Piece::parent_item(&list, store(Piece::encode_node(&list))?))
+/// The size of small chunks, as the number of wrappers above their list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SplitDepth(u32);
+
+impl SplitDepth {
+    /// The largest small chunks, which a huge file has most of. They take the fewest nodes.
+    pub const COARSE: Self = Self(1);
+    /// The size between the others.
+    pub const MEDIUM: Self = Self(2);
+    /// The smallest ones.
+    pub const FINE: Self = Self(3);
+
+    /// The depth below a wrapper that has this depth itself, or is the outermost.
+    pub fn below_wrapper(depth: Option<Self>) -> Self {
+        Self(depth.map_or(1, |depth| Self::FINE.0.min(depth.0 + 1)))
+    }
+
+    /// The small chunks in a whole chunk of average size.
+    pub fn chunks_per_whole(self) -> u32 {
+        4_u32.pow(self.0)
+    }
+
+    /// The whole chunks for which a list of this many small chunks counts.
+    pub fn whole_chunks(self, small_chunks: usize) -> u64 {
+        let per_whole = u64::from(self.chunks_per_whole());
+        ((small_chunks as u64 + per_whole / 2) / per_whole).max(1)
+    }
+}
+
+/// Consecutive small chunks of one size that are not in a node yet.
+#[derive(Debug, Clone)]
+pub struct SmallChunkRun {
+    /// Their size.
+    pub depth: SplitDepth,
+    /// It is never empty.
+    pub chunks: Vec<Piece>,
+}
+
+impl SmallChunkRun {
+    /// Whether the list ends here, by the rule of all lists.
+    pub fn is_full(&self) -> bool {
+        self.chunks.last().is_some_and(|last| list::ends_node(self.chunks.len(), last))
+    }
+
+    /// Returns the piece that stands for the run. `store` turns a node into a chunk.
+    pub fn wrap<E>(self, store: &mut dyn FnMut(Node) -> Result<ChunkRef, E>) -> Result<Piece, E> {
+        let mut list = Piece::parent_item(&self.chunks, store(Piece::encode_node(&self.chunks))?);
+        for _ in 0..self.depth.0 {
+            let only_piece = [list];
+            list = Piece::parent_item(&only_piece, store(Piece::encode_node(&only_piece))?);
+        }
+        Ok(list)
+    }
 }
 
 /// Whether a list with these pieces is a wrapper.
@@ -47,7 +95,6 @@ mod tests {
             tree::{Branch, Entry, EntryAttributes, EntryContent, NodeBuilder},
         },
         ids::ChunkId,
-        limits,
     };
 
     fn stored_len(node: &Node) -> u32 {
@@ -59,15 +106,16 @@ mod tests {
     fn longest_wrapper_is_shorter_than_the_shortest_directory() {
         let reference = |len, secret| ChunkRef { id: ChunkId([2; 32]), key: MessageKey([3; 32]), len, under: secret };
         let late_secret = Under::Own(16_000);
-        let small_len = (limits::CHUNK_BYTES_MAX / SMALL_CHUNKS_MAX) as u32;
-        let small_chunks = vec![Piece::Chunk(reference(small_len, late_secret)); SMALL_CHUNKS_MAX];
+        let chunks = vec![Piece::Chunk(reference(1 << 20, late_secret)); 4096];
+        let run = SmallChunkRun { depth: SplitDepth::COARSE, chunks };
+        assert!(run.is_full());
         let mut nodes = Vec::new();
-        let Ok(piece) = wrap(&small_chunks, &mut |node| {
+        let Ok(piece) = run.wrap(&mut |node| {
             let len = node.body.len() as u32;
             nodes.push(node);
             Ok::<_, Infallible>(reference(len, late_secret))
         });
-        assert_eq!(piece.len(), limits::CHUNK_BYTES_MAX as u64);
+        assert_eq!(piece.len(), 4 << 30);
         assert!(!has_wrapper_needs(&nodes[0].needs) && has_wrapper_needs(&nodes[1].needs));
         assert_eq!(stored_len(&nodes[1]), WRAPPER_BYTES_MAX);
 
@@ -77,6 +125,6 @@ mod tests {
         let full_node =
             directory.push(Entry::new(name, EntryAttributes::default(), EntryContent::Directory { content }));
         let (_, node) = full_node.or_else(|| directory.finish()).unwrap();
-        assert!(has_wrapper_needs(&node.needs) && stored_len(&node) > WRAPPER_BYTES_MAX + 10);
+        assert!(has_wrapper_needs(&node.needs) && stored_len(&node) > WRAPPER_BYTES_MAX);
     }
 }

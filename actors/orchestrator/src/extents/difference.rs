@@ -4,16 +4,20 @@
 //! nodes that only the base has. So only the nodes that differ are read. The file chunks that lose references are the
 //! data that the snapshot lacks. Tree nodes do not count as lost, because they change with every timestamp.
 //!
-//! A split chunk counts as one chunk. If any part of it changes, all its bytes are lost, as those of a whole chunk would
-//! be, so splitting neither begins nor prevents a hold by bytes. By number, only those split chunks are lost that no
-//! others have replaced. That tells a database that was encrypted from one that changes everywhere each day.
+//! Small chunks are measured like the whole chunks that they replace, so that splitting neither begins nor prevents a
+//! hold. Their bytes are lost in groups of about that size, however little of a group has changed. By number, they are
+//! lost only as far as no others have taken their place. That tells a database that was encrypted from one that changes
+//! everywhere each day.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use probe::Limit;
 use protocol::{
     failure::Failure,
-    format::{node::NodeNeeds, split},
+    format::{
+        node::NodeNeeds,
+        split::{self, SplitDepth},
+    },
     ids::ChunkId,
     replicated::{Excluded, FileCounts, TreeSize},
 };
@@ -25,6 +29,9 @@ use crate::damage::{
 
 /// The chunks that a balance tracks before it turns to a sample of them: about 30 MB.
 const BALANCE_MAX: usize = 512 << 10;
+
+/// The groups of small chunks in a whole chunk. An edit is more likely to hit a long group, so one would be too few.
+const GROUPS_PER_CHUNK: u32 = 2;
 
 /// The replaced nodes that are examined for a loss of all their data: about 8 MB.
 const REPLACED_NODES_MAX: usize = 128 << 10;
@@ -86,10 +93,11 @@ pub struct TreeComparison {
     pub size: TreeSize,
     /// The file data of the base that it lacks.
     pub lost: TreeSize,
+    /// The further chunks that it lacks if no small chunks can take the place of others. A hold must not end because
+    /// another database has appeared.
+    pub edited_chunks: u64,
     /// The tree nodes of the base that it lacks.
     pub lost_nodes: TreeSize,
-    /// The file chunks of the base that it lacks, or in which small chunks have changed.
-    pub changed_chunks: u64,
     /// The file chunks of the base whose ids it lacks. Moved data can count too.
     pub lost_ids: u64,
     /// The lost chunks of those directories and large files that have lost all their data.
@@ -202,27 +210,41 @@ impl ChunkBalance {
 struct ComparisonTotals {
     nodes: ReferenceDeltas,
     chunks: ReferenceDeltas,
-    /// The nodes of split chunks, of which only the bytes count.
+    /// The lists of small chunks and their wrappers, of which only the bytes count.
     split_nodes: ReferenceDeltas,
-    /// The small chunks of each split chunk, with the references that it gains or loses, and their total number.
-    split_chunks: Vec<(Vec<ChunkId>, i32)>,
-    small_chunk_count: usize,
+    /// Groups of small chunks, with the references that each gains or loses, and the total number of their chunks.
+    groups: Vec<(Vec<ChunkId>, i32)>,
+    grouped_count: usize,
     size: TreeSize,
     balance: ChunkBalance,
-    split_balance: ChunkBalance,
+    group_balance: ChunkBalance,
+    /// The whole chunks for which the tree's small ones count, minus those of the base.
+    split_growth: i64,
     lost_nodes: TreeSize,
     lost_ids: u64,
 }
 
 impl ComparisonTotals {
     fn pending_count(&self) -> usize {
-        self.nodes.0.len() + self.chunks.0.len() + self.split_nodes.0.len() + self.small_chunk_count
+        self.nodes.0.len() + self.chunks.0.len() + self.split_nodes.0.len() + self.grouped_count
+    }
+
+    /// Adds a list of small chunks. Their ids decide where a group ends, so an edit changes only its own group.
+    fn add_small_chunks(&mut self, small_chunks: &[ChunkId], depth: SplitDepth, references: i32) {
+        self.split_growth += depth.whole_chunks(small_chunks.len()).cast_signed() * i64::from(references);
+        self.grouped_count += small_chunks.len();
+        let group_len = match self.group_balance.identity {
+            ChunkIdentity::Id => depth.chunks_per_whole() / GROUPS_PER_CHUNK,
+            ChunkIdentity::Length => 1,
+        };
+        let ends_group = |id: &ChunkId| hash_of(id).is_multiple_of(group_len.into());
+        self.groups.extend(small_chunks.split_inclusive(ends_group).map(|group| (group.to_vec(), references)));
     }
 
     /// Moves the waiting references into the sums. Returns false if the length of a chunk is unknown.
     async fn resolve_pending(&mut self, trees: &dyn TreeSource) -> Result<bool, Failure> {
         let mut ids = [self.nodes.ids(), self.chunks.ids(), self.split_nodes.ids()].concat();
-        ids.extend(self.split_chunks.iter().flat_map(|(small_chunks, _)| small_chunks));
+        ids.extend(self.groups.iter().flat_map(|(small_chunks, _)| small_chunks));
         ids.sort_unstable();
         ids.dedup();
         let lengths = trees.stored_lengths(&ids).await?;
@@ -237,27 +259,22 @@ impl ComparisonTotals {
             }
         }
         for (id, references) in std::mem::take(&mut self.chunks.0) {
-            self.count_chunk(references, lengths[&id]);
+            add_references(&mut self.size, references, 1, lengths[&id]);
+            self.lost_ids = self.lost_ids.saturating_add(references.min(0).unsigned_abs().into());
             self.balance.add(&id, lengths[&id], references);
         }
-        self.small_chunk_count = 0;
-        for (small_chunks, references) in std::mem::take(&mut self.split_chunks) {
-            // The small chunks identify it, because the id of their list changes with the client's keys.
+        self.grouped_count = 0;
+        for (small_chunks, references) in std::mem::take(&mut self.groups) {
             let mut identity = blake3::Hasher::new();
             let mut length = 0_u32;
             for id in &small_chunks {
                 identity.update(&id.0);
                 length = length.saturating_add(lengths[id]);
             }
-            self.count_chunk(references, length);
-            self.split_balance.add(&ChunkId(identity.finalize().into()), length, references);
+            add_references(&mut self.size, references, 0, length);
+            self.group_balance.add(&ChunkId(identity.finalize().into()), length, references);
         }
         Ok(true)
-    }
-
-    fn count_chunk(&mut self, references: i32, length: u32) {
-        add_references(&mut self.size, references, 1, length);
-        self.lost_ids = self.lost_ids.saturating_add(references.min(0).unsigned_abs().into());
     }
 }
 
@@ -280,11 +297,12 @@ pub async fn compare_trees(
         nodes: ReferenceDeltas::default(),
         chunks: ReferenceDeltas::default(),
         split_nodes: ReferenceDeltas::default(),
-        split_chunks: Vec::new(),
-        small_chunk_count: 0,
+        groups: Vec::new(),
+        grouped_count: 0,
         size: base_size,
         balance: ChunkBalance::new(identity, BALANCE_MAX),
-        split_balance: ChunkBalance::new(identity, BALANCE_MAX),
+        group_balance: ChunkBalance::new(identity, BALANCE_MAX / 4),
+        split_growth: 0,
         lost_nodes: TreeSize::default(),
         lost_ids: 0,
     };
@@ -293,10 +311,10 @@ pub async fn compare_trees(
     // The new tree's references count as positive and the base's as negative, so shared subtrees cancel out.
     level.add(roots, 1);
     level.add(base, -1);
-    let mut wrapped_lists = BTreeSet::new();
+    let mut next_depths = BTreeMap::new();
     while !level.0.is_empty() {
         let mut next_level = ReferenceDeltas::default();
-        let wrapped_in_level = std::mem::take(&mut wrapped_lists);
+        let split_depths: BTreeMap<ChunkId, SplitDepth> = std::mem::take(&mut next_depths);
         for nodes in node_batches::split_into_lookups(&level.ids()) {
             let Some(batches) = trees.locate_nodes(nodes, WalkReach::for_base(base)).await? else { return Ok(None) };
             for mut batch in batches {
@@ -304,13 +322,13 @@ pub async fn compare_trees(
                 let mut add_node = |node: ChunkId, needs: NodeNeeds| {
                     let references = level.0.get(&node).copied().unwrap_or(0);
                     next_level.add(&needs.nodes, references);
+                    let split_depth = split_depths.get(&node).copied();
                     if short_nodes.contains(&node) && split::has_wrapper_needs(&needs) {
                         totals.split_nodes.add(&[node], references);
-                        wrapped_lists.extend(needs.nodes);
-                    } else if wrapped_in_level.contains(&node) {
+                        next_depths.insert(needs.nodes[0], SplitDepth::below_wrapper(split_depth));
+                    } else if let Some(depth) = split_depth {
                         totals.split_nodes.add(&[node], references);
-                        totals.small_chunk_count += needs.chunks.len();
-                        totals.split_chunks.push((needs.chunks, references));
+                        totals.add_small_chunks(&needs.chunks, depth, references);
                     } else {
                         totals.chunks.add(&needs.chunks, references);
                         totals.nodes.add(&[node], references);
@@ -341,19 +359,22 @@ pub async fn compare_trees(
         return Ok(None);
     }
 
-    let ComparisonTotals { size, balance, split_balance, lost_nodes, lost_ids, .. } = totals;
-    let lost = balance.lost();
-    let split_lost = split_balance.lost();
-    let split_gained = split_balance.gained();
+    let ComparisonTotals { size, balance, group_balance, split_growth, lost_nodes, lost_ids, .. } = totals;
+    let split_lost = TreeSize { chunks: split_growth.min(0).unsigned_abs(), ..group_balance.lost() };
+    let changed_chunks = match identity {
+        ChunkIdentity::Id => group_balance.lost().chunks / u64::from(GROUPS_PER_CHUNK),
+        ChunkIdentity::Length => 0,
+    };
+    let lost = balance.lost().plus(split_lost);
     let wiped: u64 = replaced.iter().filter(|node| balance.is_wiped(node)).map(|node| node.chunks).sum();
     Ok(Some(TreeComparison {
-        size,
-        lost: lost.plus(TreeSize { chunks: split_lost.chunks.saturating_sub(split_gained), ..split_lost }),
+        size: TreeSize { chunks: size.chunks.saturating_add_signed(split_growth), ..size },
+        lost,
+        edited_chunks: changed_chunks.saturating_sub(split_lost.chunks),
         lost_nodes,
-        changed_chunks: lost.chunks.saturating_add(split_lost.chunks),
-        lost_ids,
-        wiped: wiped.min(lost.chunks),
-        gained: balance.gained().saturating_add(split_gained.saturating_sub(split_lost.chunks)),
+        lost_ids: lost_ids.saturating_add(split_lost.chunks),
+        wiped: wiped.saturating_add(split_lost.chunks).min(lost.chunks),
+        gained: balance.gained().saturating_add(split_growth.max(0).unsigned_abs()),
     }))
 }
 

@@ -270,11 +270,7 @@ async fn compare_with_base(
     let ErasureSizes { remaining, erased } =
         base.erasure.unwrap_or(ErasureSizes { remaining: base_size, erased: TreeSize::default() });
     let compared = compare_trees(trees, roots, &base.roots, remaining, identity).await?;
-    Ok(compared.map(|compared| TreeComparison {
-        lost: compared.lost.plus(erased),
-        changed_chunks: compared.changed_chunks.saturating_add(erased.chunks),
-        ..compared
-    }))
+    Ok(compared.map(|compared| TreeComparison { lost: compared.lost.plus(erased), ..compared }))
 }
 
 /// Measures a tree. None if it has lost data. If only its predecessor has, the whole tree is read.
@@ -306,7 +302,7 @@ async fn measure_tree(
         let change = PartialChange {
             files: tree.files.unwrap_or_default(),
             is_count_comparable: base.files.is_some(),
-            lost_chunks: if has_own_check { compared.lost_ids } else { compared.changed_chunks },
+            lost_chunks: if has_own_check { compared.lost_ids } else { compared.lost.chunks },
             wiped_chunks: compared.wiped,
             gained_chunks: compared.gained,
         };
@@ -325,7 +321,10 @@ async fn measure_tree(
         }
         let Some(base) = trees.tree(sequence).await? else { continue };
         match compare_with_base(trees, roots, &base, TreeSize::default(), identity(sequence)).await {
-            Ok(compared) => losses.extend(compared.map(|compared| Loss { base: sequence, size: compared.lost })),
+            Ok(compared) => losses.extend(compared.map(|compared| {
+                let edited = TreeSize { chunks: compared.edited_chunks, bytes: 0 };
+                Loss { base: sequence, size: compared.lost.plus(edited) }
+            })),
             // The two differ in too many nodes, which must not leave the snapshot unmeasured.
             Err(failure) if failure.code == Code::Invalid => {}
             Err(failure) => return Err(failure),

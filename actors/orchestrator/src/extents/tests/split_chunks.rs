@@ -50,8 +50,23 @@ async fn renaming_copying_restoring_and_a_busy_day_hold_nothing_but_encryption_d
 
     server.machine.write("copy", noise(2, DATABASE_BYTES));
     assert_eq!(server.machine.back_up().await, [8]);
+    server.database = noise(3, DATABASE_BYTES);
+    for _ in 0..3 {
+        server.edit("copy", 60);
+        assert!(server.machine.back_up().await.contains(&8), "another database has ended the hold");
+    }
     server.machine.write("copy", older);
     assert_eq!(server.machine.back_up().await, NONE);
+}
+
+#[tokio::test]
+async fn a_restore_after_a_rotation_ends_the_hold() {
+    let Server { mut machine, database } = Server::new(0).await;
+    machine.write("database", noise(2, DATABASE_BYTES));
+    assert_eq!(machine.back_up().await, [4]);
+    machine.rotate();
+    machine.write("database", database);
+    assert_eq!(machine.back_up().await, NONE);
 }
 
 #[tokio::test]

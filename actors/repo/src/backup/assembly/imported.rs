@@ -28,8 +28,7 @@ impl ImportedContents {
 impl SnapshotAssembler {
     /// Ends the file that is being read. `inline_content` is its content if that is too short for a chunk.
     pub(super) fn finish_imported_file(&mut self, inline_content: Content) -> Result<(), RepoError> {
-        let piece_list = std::mem::take(&mut self.file_pieces);
-        let pieces = piece_list.finish(&mut |node| self.store_node(node))?;
+        let pieces = self.finish_pieces()?;
         self.stats.bytes_read += content::total_len(&inline_content);
         self.imported.file_pieces.push(if pieces.is_empty() { inline_content } else { pieces }.into_boxed_slice());
         Ok(())

@@ -4,6 +4,7 @@
 //! Invariant: it takes batches in the order of the walk, so the same source gives
 //! the same trees and order of chunks, however the work was scheduled.
 
+mod file_pieces;
 mod imported;
 mod lease_change;
 pub(super) mod pending_objects;
@@ -28,7 +29,7 @@ use protocol::{
         manifest::{BackupStats, Omissions},
         node::{Node, NodeNeeds},
         platform::NotStoredCounts,
-        split,
+        split::SmallChunkRun,
         tree::{Branch, Entry, EntryContent, NodeBuilder},
     },
     ids::ChunkId,
@@ -42,7 +43,7 @@ use self::{
 };
 use super::{
     parents::known_chunks::KnownChunks,
-    pipeline::batch::{EncryptedBatch, EncryptedChunk, WalkItem},
+    pipeline::batch::{EncryptedBatch, WalkItem},
     shortfall::UnreadDataCounts,
 };
 use crate::{buffers::BufferPool, encrypt::ChunkEncryptor, error::RepoError, keys::RepoKeys, problems::FileProblems};
@@ -118,6 +119,8 @@ pub struct SnapshotAssembler {
     open_directories: Vec<UnfinishedDirectory>,
     /// The pieces of the current file.
     file_pieces: ListBuilder<Piece>,
+    /// The small chunks that follow them.
+    small_chunks: Option<SmallChunkRun>,
     /// Whether the current file starts with new data which looks encrypted. `None` before its first chunk.
     file_looks_encrypted: Option<bool>,
     /// The files of the closed directories that count as encrypted, with those of an interrupted backup.
@@ -172,6 +175,7 @@ impl SnapshotAssembler {
             buffers,
             open_directories: vec![UnfinishedDirectory::default()],
             file_pieces: ListBuilder::default(),
+            small_chunks: None,
             file_looks_encrypted: None,
             encrypted_files: 0,
             encrypted_in_open_dirs: 0,
@@ -258,12 +262,15 @@ impl SnapshotAssembler {
             }
             // `add_batch` handles chunks itself, because it has their ciphertext.
             WalkItem::Chunk => {}
-            WalkItem::Hole(len) => self.append_piece(Piece::Hole(len))?,
+            WalkItem::Hole(len) => self.append_piece(Piece::Hole(len), None)?,
             WalkItem::DiscardFile => {
                 self.file_pieces = ListBuilder::default();
+                self.small_chunks = None;
                 self.file_looks_encrypted = None;
             }
             WalkItem::EndOfPart { volumes, displaced_counts } => {
+                // Only `file_pieces` keeps the chunks of an unfinished file from being pruned.
+                self.end_small_chunks()?;
                 let open_directories = self.open_directories.iter().zip(displaced_counts);
                 self.encrypted_in_open_dirs =
                     open_directories.map(|(directory, entry_count)| directory.encrypted_files.min(entry_count)).sum();
@@ -292,70 +299,16 @@ impl SnapshotAssembler {
         Ok(())
     }
 
-    /// Appends the next plaintext chunk to the current file, which takes one whole chunk or several small ones.
-    fn append_chunk(
-        &mut self,
-        chunks: &mut impl Iterator<Item = EncryptedChunk>,
-        ciphertext: &[u8],
-    ) -> Result<(), RepoError> {
-        let mut small_chunks = Vec::new();
-        loop {
-            let chunk = chunks.next().ok_or_else(|| RepoError::internal("a batch is missing a chunk"))?;
-            let is_continued = chunk.is_continued;
-            let piece = self.pack_chunk(chunk, ciphertext);
-            if !is_continued && small_chunks.is_empty() {
-                return self.append_piece(piece);
-            }
-            small_chunks.push(piece);
-            if !is_continued {
-                let wrapper = split::wrap(&small_chunks, &mut |node| self.store_node(node))?;
-                return self.append_piece(wrapper);
-            }
-        }
-    }
-
-    /// Returns the piece for a chunk. Its part of `ciphertext` goes into the data pack only if it is new, and this
-    /// backup has not packed it already.
-    fn pack_chunk(&mut self, chunk: EncryptedChunk, ciphertext: &[u8]) -> Piece {
-        let EncryptedChunk { reference, new_ciphertext, looks_encrypted, .. } = chunk;
-        // Only a file's first chunk decides whether it counts as encrypted, which is a sign of ransomware.
-        self.file_looks_encrypted.get_or_insert(looks_encrypted);
-        self.stats.bytes_read += u64::from(reference.len);
-        if let Some(range) = new_ciphertext
-            && self.unindexed_chunks.insert(reference.id)
-        {
-            if !self.data_pack.has_space_for(range.len()) {
-                self.close_pack(PackKind::Data);
-            }
-            self.data_pack.take_buffer_if_empty(&self.buffers);
-            self.data_pack.writer.push(reference.id, &ciphertext[range]);
-            self.count_new_chunk(&reference);
-            if self.data_pack.is_full() {
-                self.close_pack(PackKind::Data);
-            }
-        }
-        Piece::Chunk(reference)
-    }
-
-    /// Appends a piece to the current file.
-    fn append_piece(&mut self, piece: Piece) -> Result<(), RepoError> {
-        let mut piece_list = std::mem::take(&mut self.file_pieces);
-        piece_list.push(piece, &mut |node| self.store_node(node))?;
-        self.file_pieces = piece_list;
-        Ok(())
-    }
-
     /// Completes the entry of the file that was read, and adds it to its directory. A file without pieces keeps the
     /// inline content that `entry` has already.
     fn finish_read_file(&mut self, mut entry: Entry, expects_links: bool) -> Result<(), RepoError> {
-        let piece_list = std::mem::take(&mut self.file_pieces);
         // Files that look encrypted are counted for each directory, as a sign of ransomware.
         if self.file_looks_encrypted.take() == Some(true)
             && let Some(directory) = self.open_directories.last_mut()
         {
             directory.encrypted_files += 1;
         }
-        let pieces = piece_list.finish(&mut |node| self.store_node(node))?;
+        let pieces = self.finish_pieces()?;
         if let EntryContent::File { len, content } = &mut entry.what {
             if pieces.is_empty() {
                 // Inline content has not passed through `append_chunk`, which counts all other bytes.

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use protocol::{
     codec::blob::Blob,
-    format::{chunk::ChunkRef, content::Content, tree::Entry},
+    format::{chunk::ChunkRef, content::Content, split::SplitDepth, tree::Entry},
     replicated::Coverage,
 };
 use tokio::sync::OwnedSemaphorePermit;
@@ -121,16 +121,15 @@ pub struct PlaintextChunk {
 /// The condition under which a chunk is stored as small chunks, unless the backup knows it as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SplitRule {
-    /// Its file is too short to gain.
+    /// Its file is too short to gain, or it is the first chunk, by which ransomware is recognized.
     Never,
     /// The index must have some of its small chunks, and lack the whole. That finds a renamed or copied file.
     IfStoredSplit,
     /// The index must lack the whole. The parent has a similar chunk, and the file keeps changing.
     UnlessStoredWhole,
-    /// As above, unless the parent has all its small chunks. The file may have been restored to an older version.
-    AtOnceIfUnchanged,
-    /// The parent has a similar split chunk, so the whole is not worth its compression.
-    AtOnce,
+    /// The parent has small chunks in its place, and must have some of its own. Unless the file `is_newer` or the parent
+    /// has them all, the index must also lack the whole, to which a restore may have gone back.
+    IfParentHasParts { is_newer: bool },
 }
 
 /// A whole or small chunk that was either encrypted or deduplicated.
@@ -142,6 +141,8 @@ pub struct EncryptedChunk {
     /// Whether a file that starts with it looks encrypted. False for a chunk that is older than this backup and the
     /// interrupted ones before it, or that was known.
     pub looks_encrypted: bool,
+    /// Its size, if it is a small chunk.
+    pub split_depth: Option<SplitDepth>,
     /// Whether the next chunk is a further small chunk of the same plaintext chunk.
     pub is_continued: bool,
 }

@@ -5,7 +5,10 @@
 use std::{ops::Range, sync::Arc};
 
 use protocol::{
-    format::chunk::{ChunkRef, MessageKey, Under},
+    format::{
+        chunk::{ChunkRef, MessageKey, Under},
+        split::SplitDepth,
+    },
     ids::ChunkId,
 };
 
@@ -69,19 +72,21 @@ impl BatchEncryption {
     pub fn encrypt_unknown_chunks(&mut self) -> Result<(), RepoError> {
         for position in 0..self.batch.chunks.len() {
             let PlaintextChunk { range, is_private, split_rule, .. } = self.batch.chunks[position].clone();
-            let identity = self.identify(range.clone(), is_private)?;
-            let is_split = identity.known.is_none()
+            let identity = self.identify(range, is_private, None)?;
+            if let SplitRule::IfParentHasParts { is_newer } = split_rule
+                && identity.known.is_none()
                 && self.can_split(position)
-                && match split_rule {
-                    SplitRule::AtOnce => true,
-                    SplitRule::AtOnceIfUnchanged => self.are_small_chunks_known(position)?,
-                    _ => false,
-                };
-            if is_split {
-                self.add_small_chunks(position)?;
-            } else {
-                self.add_chunk(position, range, identity)?;
+            {
+                let small_chunks = self.identify_small_chunks(position, usize::MAX)?;
+                let known_count = small_chunks.iter().filter(|small| small.known.is_some()).count();
+                if known_count == 0 {
+                    self.batch.chunks[position].split_rule = SplitRule::IfStoredSplit;
+                } else if is_newer || known_count == small_chunks.len() {
+                    self.add_chunks(position, small_chunks)?;
+                    continue;
+                }
             }
+            self.add_chunks(position, [identity])?;
         }
         Ok(())
     }
@@ -89,24 +94,28 @@ impl BatchEncryption {
     /// The positions of the whole chunks that the index lacks, and that may be split instead of uploaded.
     pub fn new_splittable_chunks(&self) -> Vec<usize> {
         let new_chunks = self.chunks.iter().filter(|chunk| chunk.encrypted.new_ciphertext.is_some());
-        let whole_chunks = new_chunks.filter(|chunk| chunk.plaintext == self.batch.chunks[chunk.position].range);
+        let whole_chunks = new_chunks.filter(|chunk| chunk.encrypted.split_depth.is_none());
         whole_chunks.map(|chunk| chunk.position).filter(|position| self.can_split(*position)).collect()
     }
 
-    /// The ids that the first small chunks at these positions would have, each with its position.
+    /// The ids that the first small chunks at these positions would have, each with its position. They include those
+    /// from before the last rotation, which a lockout puts between a snapshot and its restore.
     pub fn probe_ids(&mut self, positions: &[usize]) -> Result<Vec<(usize, ChunkId)>, RepoError> {
+        let keys = self.tools.keys.clone();
         let mut ids = Vec::new();
         for &position in positions {
-            for range in self.small_ranges(position, PROBED_CHUNKS) {
-                let ChunkIdentity { secret, key, known } = self.identify_small(range.clone())?;
-                let reference = match known {
-                    Some(known) => known.reference,
-                    None => {
-                        let chunk_key = (self.tools.keys.chunk_key(secret)?, secret);
-                        self.encryptor.encrypt_chunk(chunk_key, key, &self.batch.data[range], &mut Vec::new())
-                    }
-                };
-                ids.push((position, reference.id));
+            for small in self.identify_small_chunks(position, PROBED_CHUNKS)? {
+                if let Some(known) = small.known {
+                    ids.push((position, known.reference.id));
+                    continue;
+                }
+                let plaintext = &self.batch.data[small.range];
+                for secret in [small.secret].into_iter().chain(keys.secret_before(small.secret)) {
+                    let chunk_key = keys.chunk_key(secret)?;
+                    let key = chunk_key.message_key(plaintext);
+                    let reference = self.encryptor.encrypt_chunk((chunk_key, secret), key, plaintext, &mut Vec::new());
+                    ids.push((position, reference.id));
+                }
             }
         }
         Ok(ids)
@@ -125,7 +134,8 @@ impl BatchEncryption {
         self.ciphertext.truncate(end);
 
         for &position in positions {
-            self.add_small_chunks(position)?;
+            let small_chunks = self.identify_small_chunks(position, usize::MAX)?;
+            self.add_chunks(position, small_chunks)?;
         }
         self.chunks.sort_by_key(|chunk| chunk.position);
         Ok(())
@@ -137,7 +147,10 @@ impl BatchEncryption {
             let chunk = &self.chunks[index];
             if chunk.state == ChunkState::Missing {
                 let ChunkRef { under: secret, key, .. } = chunk.encrypted.reference;
-                self.chunks[index].encrypted = self.encrypt(chunk.position, chunk.plaintext.clone(), secret, key)?;
+                let range = chunk.plaintext.clone();
+                let identity =
+                    ChunkIdentity { range, split_depth: chunk.encrypted.split_depth, secret, key, known: None };
+                self.chunks[index].encrypted = self.encrypt_unless_known(chunk.position, &identity)?;
             }
         }
         Ok(())
@@ -148,86 +161,80 @@ impl BatchEncryption {
         chunk.split_rule != SplitRule::Never && self.tools.small_cutter.can_split(chunk.range.len(), chunk.file_offset)
     }
 
-    fn small_ranges(&self, position: usize, count_max: usize) -> Vec<Range<usize>> {
+    /// Cuts the chunk at this position, and identifies its first small chunks.
+    fn identify_small_chunks(&self, position: usize, count_max: usize) -> Result<Vec<ChunkIdentity>, RepoError> {
+        let EncryptionTools { keys, small_cutter, .. } = &*self.tools;
         let chunk = &self.batch.chunks[position];
-        self.tools.small_cutter.cut(&self.batch.data, chunk.range.clone(), chunk.file_offset).take(count_max).collect()
+        let split_depth = small_cutter.depth_at(chunk.file_offset);
+        let identify = |range: Range<usize>| {
+            // A small chunk is as easy to guess as a small file, and gets the same secret.
+            let is_private = keys.encrypts_privately(range.len() as u64);
+            self.identify(range, is_private, split_depth)
+        };
+        small_cutter
+            .cut(&self.batch.data, chunk.range.clone(), chunk.file_offset)
+            .take(count_max)
+            .map(identify)
+            .collect()
     }
 
-    fn are_small_chunks_known(&self, position: usize) -> Result<bool, RepoError> {
-        for range in self.small_ranges(position, usize::MAX) {
-            if self.identify_small(range)?.known.is_none() {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    fn add_small_chunks(&mut self, position: usize) -> Result<(), RepoError> {
-        for range in self.small_ranges(position, usize::MAX) {
-            let identity = self.identify_small(range.clone())?;
-            self.add_chunk(position, range, identity)?;
-        }
-        Ok(())
-    }
-
-    /// A small chunk is as easy to guess as a small file, and gets the same secret.
-    fn identify_small(&self, range: Range<usize>) -> Result<ChunkIdentity, RepoError> {
-        let is_private = self.tools.keys.encrypts_privately(range.len() as u64);
-        self.identify(range, is_private)
-    }
-
-    fn identify(&self, range: Range<usize>, is_private: bool) -> Result<ChunkIdentity, RepoError> {
+    fn identify(
+        &self,
+        range: Range<usize>,
+        is_private: bool,
+        split_depth: Option<SplitDepth>,
+    ) -> Result<ChunkIdentity, RepoError> {
         let EncryptionTools { keys, known_chunks, .. } = &*self.tools;
-        let plaintext = &self.batch.data[range];
+        let plaintext = &self.batch.data[range.clone()];
         let secret = if is_private { keys.newest_own_secret() } else { keys.newest_data_secret() };
         let key = keys.chunk_key(secret)?.message_key(plaintext);
         // Unchanged data keeps its id after a rotation. With a new one it would count as lost, and cause a hold.
         let known = known_chunks.get(&key).or_else(|| known_chunks.get_from_before_rotation(keys, secret, plaintext));
-        Ok(ChunkIdentity { secret, key, known })
+        Ok(ChunkIdentity { range, split_depth, secret, key, known })
     }
 
-    fn add_chunk(
+    /// Adds the whole chunk or the small ones that cover the plaintext chunk at this position.
+    fn add_chunks(
         &mut self,
         position: usize,
-        plaintext: Range<usize>,
-        identity: ChunkIdentity,
+        identities: impl IntoIterator<Item = ChunkIdentity>,
     ) -> Result<(), RepoError> {
-        let is_confirmed = identity.known.is_some_and(|known| !known.needs_index_lookup);
-        let state = if is_confirmed { ChunkState::Confirmed } else { ChunkState::NeedsLookup };
-        let encrypted = match identity.known {
-            Some(KnownChunk { reference, .. }) => {
-                let is_continued = self.is_continued(position, &plaintext);
-                EncryptedChunk { reference, new_ciphertext: None, looks_encrypted: false, is_continued }
-            }
-            None => self.encrypt(position, plaintext.clone(), identity.secret, identity.key)?,
-        };
-        self.chunks.push(PendingChunk { position, plaintext, encrypted, state });
+        for identity in identities {
+            let is_confirmed = identity.known.is_some_and(|known| !known.needs_index_lookup);
+            let state = if is_confirmed { ChunkState::Confirmed } else { ChunkState::NeedsLookup };
+            let encrypted = self.encrypt_unless_known(position, &identity)?;
+            self.chunks.push(PendingChunk { position, plaintext: identity.range, encrypted, state });
+        }
         Ok(())
     }
 
-    fn encrypt(
-        &mut self,
-        position: usize,
-        range: Range<usize>,
-        secret: Under,
-        key: MessageKey,
-    ) -> Result<EncryptedChunk, RepoError> {
-        let is_continued = self.is_continued(position, &range);
-        let plaintext = &self.batch.data[range];
+    fn encrypt_unless_known(&mut self, position: usize, identity: &ChunkIdentity) -> Result<EncryptedChunk, RepoError> {
+        let &ChunkIdentity { ref range, split_depth, secret, key, known } = identity;
+        let is_continued = range.end < self.batch.chunks[position].range.end;
+        if let Some(KnownChunk { reference, .. }) = known {
+            return Ok(EncryptedChunk {
+                reference,
+                new_ciphertext: None,
+                looks_encrypted: false,
+                split_depth,
+                is_continued,
+            });
+        }
+        let plaintext = &self.batch.data[range.clone()];
         let start = self.ciphertext.len();
         let chunk_key = (self.tools.keys.chunk_key(secret)?, secret);
         let reference = self.encryptor.encrypt_chunk(chunk_key, key, plaintext, &mut self.ciphertext);
         let new_ciphertext = Some(start..self.ciphertext.len());
-        Ok(EncryptedChunk { reference, new_ciphertext, looks_encrypted: looks_encrypted(plaintext), is_continued })
-    }
-
-    fn is_continued(&self, position: usize, range: &Range<usize>) -> bool {
-        range.end < self.batch.chunks[position].range.end
+        let looks_encrypted = looks_encrypted(plaintext);
+        Ok(EncryptedChunk { reference, new_ciphertext, looks_encrypted, split_depth, is_continued })
     }
 }
 
-/// The key of some plaintext, and the chunk that the backup knows with that content.
+/// Some plaintext of the batch, its key, and the chunk that the backup knows with that content.
 struct ChunkIdentity {
+    range: Range<usize>,
+    /// Its size, if it is a small chunk.
+    split_depth: Option<SplitDepth>,
     secret: Under,
     key: MessageKey,
     known: Option<KnownChunk>,

@@ -27,6 +27,9 @@ use crate::{
 /// asks for beyond the last one.
 const CIPHERTEXT_MARGIN_BYTES: usize = limits::BATCH_ITEMS_MAX * chunk::OVERHEAD + limits::CHUNK_BYTES_MAX / 128;
 
+/// The estimated memory of a small chunk's reference, on its way into a pack of tree nodes.
+const SMALL_CHUNK_BYTES: usize = 192;
+
 pub struct EncryptRequest {
     pub batch: PlaintextBatch,
     /// The memory credit for the plaintext and its ciphertext.
@@ -129,10 +132,12 @@ impl EncryptWorkerArguments {
         if chunks.iter().all(|chunk| chunk.new_ciphertext.is_none()) {
             ciphertext = PooledBuffer::default();
         }
+        // The reader has reckoned with one reference for each plaintext chunk.
+        let items_bytes = batch.items_bytes + (chunks.len() - batch.chunks.len()) * SMALL_CHUNK_BYTES;
         // The plaintext is not needed any more: its memory goes to the next batch.
-        let kept_bytes = (ciphertext.capacity() + batch.items_bytes).min(credit.num_permits());
+        let kept_bytes = (ciphertext.capacity() + items_bytes).min(credit.num_permits());
         credit = credit.split(kept_bytes).ok_or_else(|| RepoError::internal("cannot split the memory budget"))?;
-        let PlaintextBatch { number, is_last, items, items_bytes, problems, .. } = batch;
+        let PlaintextBatch { number, is_last, items, problems, .. } = batch;
         Ok((encryptor, EncryptedBatch { number, is_last, ciphertext, chunks, items, items_bytes, problems, credit }))
     }
 

@@ -5,45 +5,47 @@
 
 use std::ops::Range;
 
-use protocol::{format::split::SMALL_CHUNKS_MAX, record::Chunker};
+use protocol::{format::split::SplitDepth, record::Chunker};
 
 use crate::{chunker::ChunkCutter, keys::RepoKeys};
 
-/// The small chunks at the start of a file are this many times smaller than whole ones: 16 KiB by default.
-const FINEST_DIVISOR: u32 = 64;
-/// That size applies up to the offset of this many average chunks: 256 MiB by default.
-const FINEST_RANGE_CHUNKS: u64 = 256;
-/// The size doubles each time that the offset grows by this factor, which bounds the chunks of a huge file.
-const RANGE_GROWTH: u64 = 8;
-/// The number of sizes. The last one is a quarter of the average chunk.
-const SIZE_COUNT: u32 = 5;
+/// Each size of small chunks, with the offset from which it applies, in average chunks. By default, these are 16 KiB,
+/// then 64 KiB from 256 MiB on, and 256 KiB from 16 GiB on, which bounds the chunks of a huge file.
+const SIZES: [(u64, SplitDepth); 3] =
+    [(0, SplitDepth::FINE), (256, SplitDepth::MEDIUM), (16 << 10, SplitDepth::COARSE)];
 
 /// The cutters for the small chunks of a domain.
 pub struct SmallChunkCutter {
-    /// The finest first, each with the file offset from which it applies. None if the domain's chunks are tiny already.
-    cutters: Vec<(u64, ChunkCutter)>,
+    /// The finest first. There are none if the domain's chunks are tiny already.
+    sizes: Vec<SmallSize>,
+}
+
+struct SmallSize {
+    start_offset: u64,
+    depth: SplitDepth,
+    cutter: ChunkCutter,
 }
 
 impl SmallChunkCutter {
     pub fn new(keys: &RepoKeys) -> Self {
-        let whole = keys.domain.chunker;
-        let cutter_of_size = |size_number: u32| {
-            let average = (whole.average / FINEST_DIVISOR / 8 * 8) << size_number;
-            let sizes = Chunker { min: average / 4, average, max: average * 4 };
-            let cutter = ChunkCutter::new(&sizes, &keys.secrets.gear_table).ok()?;
-            let fits_one_list = whole.max.div_ceil(sizes.min) as usize <= SMALL_CHUNKS_MAX;
-            let start = match size_number.checked_sub(1) {
-                Some(exponent) => FINEST_RANGE_CHUNKS * u64::from(whole.average) * RANGE_GROWTH.pow(exponent),
-                None => 0,
-            };
-            fits_one_list.then_some((start, cutter))
+        let whole_average = keys.domain.chunker.average;
+        let small_size = |(start_chunks, depth): (u64, SplitDepth)| {
+            let average = whole_average / depth.chunks_per_whole() / 8 * 8;
+            let lengths = Chunker { min: average / 4, average, max: average * 4 };
+            let cutter = ChunkCutter::new(&lengths, &keys.secrets.gear_table).ok()?;
+            Some(SmallSize { start_offset: start_chunks * u64::from(whole_average), depth, cutter })
         };
-        Self { cutters: (0..SIZE_COUNT).map_while(cutter_of_size).collect() }
+        Self { sizes: SIZES.into_iter().map_while(small_size).collect() }
     }
 
-    /// Whether a chunk of this length, at this offset of its file, would become several small ones.
+    /// The size of the small chunks at this offset of a file, if the domain has any.
+    pub fn depth_at(&self, file_offset: u64) -> Option<SplitDepth> {
+        self.size_at(file_offset).map(|size| size.depth)
+    }
+
+    /// Whether a chunk of this length, at this offset of its file, is longer than an average small one.
     pub fn can_split(&self, len: usize, file_offset: u64) -> bool {
-        self.cutter_at(file_offset).is_some_and(|cutter| len > cutter.max_len())
+        self.size_at(file_offset).is_some_and(|size| len > size.cutter.average_len())
     }
 
     /// The ranges of the small chunks of `data[chunk]`, which begins at `file_offset`.
@@ -53,7 +55,7 @@ impl SmallChunkCutter {
         mut chunk: Range<usize>,
         file_offset: u64,
     ) -> impl Iterator<Item = Range<usize>> + 'a {
-        let cutter = self.cutter_at(file_offset);
+        let cutter = self.size_at(file_offset).map(|size| &size.cutter);
         std::iter::from_fn(move || {
             let rest = Some(&data[chunk.clone()]).filter(|rest| !rest.is_empty())?;
             let is_end_of_input = true;
@@ -63,7 +65,7 @@ impl SmallChunkCutter {
         })
     }
 
-    fn cutter_at(&self, file_offset: u64) -> Option<&ChunkCutter> {
-        self.cutters.iter().rfind(|(start, _)| *start <= file_offset).map(|(_, cutter)| cutter)
+    fn size_at(&self, file_offset: u64) -> Option<&SmallSize> {
+        self.sizes.iter().rfind(|size| size.start_offset <= file_offset)
     }
 }

@@ -7,7 +7,7 @@ use protocol::{
         list::Item as _,
         manifest::ExcludedFiles,
         node::NodeNeeds,
-        split,
+        split::{self, SplitDepth},
         tree::{Entry, EntryContent},
     },
     ids::ChunkId,
@@ -81,7 +81,7 @@ impl ExcludedSize {
     async fn add_contents(&mut self, view: &SnapshotView, references: NodeNeeds) -> Result<(), RepoError> {
         let NodeNeeds { nodes: mut piece_lists, mut chunks } = references;
         self.data.chunks += chunks.len() as u64;
-        let mut is_wrapped = false;
+        let mut split_depth = None;
         loop {
             self.unmeasured_chunks.extend(chunks.drain(..).map(|id| UnmeasuredChunk {
                 id,
@@ -94,15 +94,15 @@ impl ExcludedSize {
             let Some(id) = piece_lists.pop() else { return Ok(()) };
             self.unmeasured_chunks.push(UnmeasuredChunk { id, is_node: true, share: WHOLE_SHARE });
             let list_references = unless_damaged(view.trees.read_needs(&id).await)?.unwrap_or_default();
-            // A split chunk counts as one chunk, with its wrapper and the list that follows that.
-            let is_wrapper = split::has_wrapper_needs(&list_references);
-            if is_wrapped && !is_wrapper {
-                self.data.chunks += 1;
-            } else if !is_wrapper {
+            // Small chunks count for the whole ones that they replace, and their list and its wrappers for nothing.
+            if split::has_wrapper_needs(&list_references) {
+                split_depth = Some(SplitDepth::below_wrapper(split_depth));
+            } else if let Some(depth) = split_depth.take() {
+                self.data.chunks += depth.whole_chunks(list_references.chunks.len());
+            } else {
                 self.node_shares += WHOLE_SHARE;
                 self.data.chunks += list_references.chunks.len() as u64;
             }
-            is_wrapped = is_wrapper;
             piece_lists.extend(list_references.nodes);
             chunks = list_references.chunks;
         }

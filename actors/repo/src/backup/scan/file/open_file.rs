@@ -55,6 +55,7 @@ pub struct OpenSourceFile {
     uncut_offset: usize,
     /// The number of bytes from there that are known to contain no boundary.
     scanned_len: usize,
+    is_before_first_chunk: bool,
     /// The hash of the bytes read so far, if this is the last attempt and the file is expected to change.
     first_hash: Option<Box<FirstReadingHash>>,
     /// The second reading, once the file has been read and may have changed.
@@ -103,6 +104,7 @@ impl OpenSourceFile {
             bytes_read: 0,
             uncut_offset: 0,
             scanned_len: 0,
+            is_before_first_chunk: true,
             previous_chunks: None,
             retries_left: CHANGED_FILE_RETRIES,
             first_hash: None,
@@ -268,7 +270,8 @@ impl OpenSourceFile {
                 None => SplitRule::IfStoredSplit,
             };
             let is_short = self.metadata.len < SPLIT_FILE_CHUNKS_MIN * batch.cutter().average_len() as u64;
-            let split_rule = if is_short { SplitRule::Never } else { rule_by_parent };
+            let split_rule = if is_short || self.is_before_first_chunk { SplitRule::Never } else { rule_by_parent };
+            self.is_before_first_chunk = false;
             let range = self.uncut_offset..self.uncut_offset + chunk_len;
             batch.add_chunk(range, file_offset, self.metadata.len, split_rule);
             self.uncut_offset += chunk_len;

@@ -30,8 +30,8 @@ pub struct PreviousChunks {
     waiting_cursor: usize,
     /// The lengths of the chunks in the first parent.
     pub lengths: PreviousLengths,
-    /// The end of the last split chunk that the first parent's cursor has entered.
-    split_chunk_end: u64,
+    /// The end of the last list of small chunks that the first parent's cursor has entered.
+    small_chunks_end: u64,
 }
 
 impl PreviousChunks {
@@ -57,9 +57,8 @@ impl PreviousChunks {
         };
         let keeps_changing = metadata.ctime.secs.saturating_sub(previous.ctime.secs) <= RECENT_VERSION_SECS;
         match likeness {
-            Likeness::Split if metadata.mtime > previous.mtime => SplitRule::AtOnce,
             // A restore must lead back to the chunks of its snapshot, or the hold after an attack would not end.
-            Likeness::Split => SplitRule::AtOnceIfUnchanged,
+            Likeness::Split => SplitRule::IfParentHasParts { is_newer: metadata.mtime > previous.mtime },
             Likeness::Whole if keeps_changing => SplitRule::UnlessStoredWhole,
             Likeness::Whole | Likeness::Unrelated => SplitRule::IfStoredSplit,
         }
@@ -90,9 +89,8 @@ impl PreviousChunks {
                     Some(piece) => {
                         *offset += piece.len();
                         let Piece::Chunk(reference) = piece else { continue };
-                        if parent_index == 0 && *offset > self.split_chunk_end {
-                            let is_split = false;
-                            self.lengths.push(reference.len as usize, is_split);
+                        if parent_index == 0 && *offset > self.small_chunks_end {
+                            self.lengths.push_whole(reference.len as usize);
                         }
                         if known_chunks.get(&reference.key).is_none() {
                             known_chunks.note_parent_secret(reference.under);
@@ -114,11 +112,10 @@ impl PreviousChunks {
             *offset = EXHAUSTED;
             return;
         };
-        if self.waiting_cursor == 0 && split::is_wrapper(&pieces) {
+        if self.waiting_cursor == 0 && *offset >= self.small_chunks_end && split::is_wrapper(&pieces) {
             let len = pieces[0].len();
-            self.split_chunk_end = *offset + len;
-            let is_split = true;
-            self.lengths.push(len as usize, is_split);
+            self.small_chunks_end = *offset + len;
+            self.lengths.push_split(usize::try_from(len).unwrap_or(usize::MAX));
         }
         cursor.enter(pieces);
     }

@@ -22,10 +22,11 @@ pub enum Likeness {
     Unrelated,
     /// It is that chunk or an edit of it.
     Whole,
-    /// The same, and the parent has split that chunk.
+    /// The parent has small chunks there, whose list does not show where the whole ones ended.
     Split,
 }
 
+/// A whole chunk, or the unread rest of consecutive split ones.
 #[derive(Clone, Copy)]
 struct PreviousLength {
     len: usize,
@@ -44,28 +45,51 @@ pub struct PreviousLengths {
 
 impl PreviousLengths {
     /// Appends the length of the parent's next chunk.
-    pub fn push(&mut self, len: usize, is_split: bool) {
+    pub fn push_whole(&mut self, len: usize) {
+        self.push(PreviousLength { len, is_split: false });
+    }
+
+    /// Appends the length of the parent's next list of small chunks.
+    pub fn push_split(&mut self, len: usize) {
+        let has_unread_length = self.next_index < self.lengths.len();
+        match self.lengths.back_mut().filter(|last| last.is_split && has_unread_length) {
+            Some(last) => last.len = last.len.saturating_add(len),
+            None => self.push(PreviousLength { len, is_split: true }),
+        }
+    }
+
+    fn push(&mut self, length: PreviousLength) {
         if self.lengths.len() == LENGTHS_MAX {
             self.lengths.pop_front();
             self.next_index = self.next_index.saturating_sub(1);
         }
-        self.lengths.push_back(PreviousLength { len, is_split });
+        self.lengths.push_back(length);
     }
 
     /// The likely length of the next chunk.
     pub fn predict_next(&self) -> Option<usize> {
-        self.lengths.get(self.next_index).map(|previous| previous.len).filter(|len| *len >= PREDICTED_BYTES_MIN)
+        let next = self.lengths.get(self.next_index).filter(|next| !next.is_split)?;
+        Some(next.len).filter(|len| *len >= PREDICTED_BYTES_MIN)
     }
 
     /// Moves past a chunk that was cut. A length that is not content-defined, such as the rest of a file, proves less.
     pub fn advance(&mut self, len: usize, is_content_defined: bool) -> Likeness {
+        if let Some(split) = self.lengths.get_mut(self.next_index).filter(|next| next.is_split) {
+            split.len = split.len.saturating_sub(len);
+            // Edits may have shortened the split chunks a little.
+            self.next_index += usize::from(split.len < len / 8);
+            self.was_last_similar = true;
+            return Likeness::Split;
+        }
+
         let is_similar = |previous: &PreviousLength| previous.len.abs_diff(len) <= len / SIMILAR_DIVISOR;
         let expected = self.lengths.get(self.next_index).copied().filter(is_similar);
         let was_last_similar = std::mem::replace(&mut self.was_last_similar, expected.is_some());
         let Some(expected) = expected else {
             // Lengths rarely repeat, so the closest one finds the position again after an insertion or a deletion.
             let candidates = (self.next_index..self.lengths.len()).chain(0..self.next_index);
-            let closest = candidates.min_by_key(|index| self.lengths[*index].len.abs_diff(len));
+            let whole_candidates = candidates.filter(|index| !self.lengths[*index].is_split);
+            let closest = whole_candidates.min_by_key(|index| self.lengths[*index].len.abs_diff(len));
             let matching_index = closest.filter(|index| is_similar(&self.lengths[*index]));
             self.next_index = (matching_index.unwrap_or(self.next_index) + 1).min(self.lengths.len());
             return Likeness::Unrelated;
@@ -74,14 +98,7 @@ impl PreviousLengths {
         self.next_index += 1;
         // One similar length may be chance, so something must confirm it.
         let is_exact = is_content_defined && expected.len == len;
-        let is_next_split = self.lengths.get(self.next_index).is_some_and(|next| next.is_split);
-        if expected.is_split {
-            Likeness::Split
-        } else if is_exact || was_last_similar || is_next_split {
-            Likeness::Whole
-        } else {
-            Likeness::Unrelated
-        }
+        if is_exact || was_last_similar { Likeness::Whole } else { Likeness::Unrelated }
     }
 }
 
@@ -97,7 +114,7 @@ mod tests {
     fn previous(count: usize) -> PreviousLengths {
         let mut previous = PreviousLengths::default();
         for number in 0..count {
-            previous.push(len_of(number), number == 9);
+            previous.push_whole(len_of(number));
         }
         previous
     }
@@ -125,7 +142,10 @@ mod tests {
 
     #[test]
     fn one_similar_length_is_no_sign_of_an_edit() {
-        let mut previous = previous(10);
+        let mut previous = previous(7);
+        previous.push_split(len_of(20));
+        previous.push_split(len_of(20));
+        previous.push_whole(len_of(8));
         let chunks = [
             (len_of(0), false, Likeness::Unrelated),
             (1, true, Likeness::Unrelated),
@@ -134,9 +154,9 @@ mod tests {
             (len_of(4) + 90, true, Likeness::Unrelated),
             (len_of(5) - 90, true, Likeness::Whole),
             (len_of(6) + 400, true, Likeness::Unrelated),
-            (1, true, Likeness::Unrelated),
+            (len_of(25), true, Likeness::Split),
+            (len_of(14), true, Likeness::Split),
             (len_of(8) + 90, true, Likeness::Whole),
-            (len_of(9) + 90, true, Likeness::Split),
         ];
         for (number, (len, is_content_defined, likeness)) in chunks.into_iter().enumerate() {
             assert_eq!(previous.advance(len, is_content_defined), likeness, "chunk {number}");
@@ -147,7 +167,7 @@ mod tests {
     fn old_lengths_are_dropped_without_losing_the_position() {
         let mut previous = previous(LENGTHS_MAX);
         previous.advance(len_of(5), true);
-        previous.push(1, false);
+        previous.push_whole(1);
         assert_eq!(previous.lengths.len(), LENGTHS_MAX);
         assert_eq!(previous.predict_next(), Some(len_of(6)));
     }
