@@ -33,7 +33,7 @@ const SMALL_FILES: f64 = 500_000.0;
 pub struct Arguments {
     /// The trees to back up. Default: both.
     trees: Vec<Tree>,
-    /// Who takes part. Default: all that are installed.
+    /// The programs that take part. Default: all that are installed.
     #[arg(long, value_delimiter = ',')]
     tools: Vec<Tool>,
     #[command(flatten)]

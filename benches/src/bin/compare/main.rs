@@ -84,7 +84,7 @@ struct Arguments {
     /// Which parts.
     #[arg(long, value_delimiter = ',', default_value = "tree,big")]
     parts: Vec<Part>,
-    /// Who takes part. Default: all that are installed.
+    /// The programs that take part. Default: all that are installed.
     #[arg(long, value_delimiter = ',')]
     tools: Vec<Tool>,
     #[command(flatten)]

@@ -41,7 +41,7 @@ const RESTORE_VOLUME_BYTES: f64 = 8e9;
 pub struct Arguments {
     /// The sources to back up. Default: all.
     sources: Vec<Source>,
-    /// Who takes part. Default: all that are installed.
+    /// The programs that take part. Default: all that are installed.
     #[arg(long, value_delimiter = ',')]
     tools: Vec<Tool>,
     #[command(flatten)]
