@@ -98,6 +98,9 @@ pub fn history(seed: u64, len: u64) -> Vec<String> {
         let kind = dice.pick(&kinds);
         steps.push(dice.step(kind));
     }
+    if dice.below(3) > 0 {
+        steps.insert(0, dice.step(&["database laptop|laptop|desk"]));
+    }
     steps
 }
 

@@ -16,6 +16,15 @@ use crate::{
 const DIRECTORIES: [(&str, usize); 3] = [("home/documents", 24), ("home/photos", 30), ("srv", 4)];
 const DOCUMENT_BYTES: usize = 6_000;
 const PHOTO_BYTES: usize = 20_000;
+/// It lies among the photos, because the exclusion of large files takes exactly that directory.
+const DATABASE: &str = "home/photos/catalog";
+/// Several chunks, because the first one is never split.
+const DATABASE_BYTES: usize = 5 << 20;
+/// A transaction changes one page in each region, and so edits nearly every chunk.
+const REGION_BYTES: usize = 512 << 10;
+const PAGE_BYTES: usize = 512;
+/// In a database's label, this precedes the number of its transactions.
+const TRANSACTIONS: &str = ", transactions: ";
 /// The label of a file that no history has written.
 const GARBLED: &str = "garbled";
 
@@ -59,6 +68,18 @@ impl Files {
         self.writes += 1;
         let owner = self.root.file_name().unwrap().display();
         self.put(path, &format!("{} of {owner}, write {}", path.display(), self.writes));
+    }
+
+    pub fn create_database(&mut self) {
+        self.write(Path::new(DATABASE));
+    }
+
+    /// Changes some pages of the database, if it exists. Its length stays the same.
+    pub fn transact(&self) {
+        let Ok(bytes) = fs::read(self.root.join(DATABASE)) else { return };
+        let label = first_line(&bytes);
+        let (origin, transactions) = split_label(&label);
+        self.put(Path::new(DATABASE), &format!("{origin}{TRANSACTIONS}{}", transactions + 1));
     }
 
     /// Existing files stay, because so many replaced ones would look like ransomware.
@@ -121,15 +142,44 @@ impl Files {
     }
 }
 
+/// Returns the label with which a database was created, and the number of its transactions.
+fn split_label(label: &str) -> (&str, usize) {
+    label.split_once(TRANSACTIONS).map_or((label, 0), |(origin, count)| (origin, count.parse().unwrap_or(0)))
+}
+
+fn database_content(label: &str) -> Vec<u8> {
+    let (origin, transactions) = split_label(label);
+    let mut bytes = noise(origin, DATABASE_BYTES);
+    for transaction in 1..=transactions {
+        // The stride is odd, so it reaches every page, and consecutive transactions lie far apart.
+        let offset = transaction * 101 * PAGE_BYTES % REGION_BYTES;
+        for (number, region) in bytes.chunks_mut(REGION_BYTES).enumerate() {
+            let page = noise(format!("{origin} {transaction} {number}"), PAGE_BYTES);
+            region[offset..][..PAGE_BYTES].copy_from_slice(&page);
+        }
+    }
+
+    let header = format!("{label}\n");
+    bytes[..header.len()].copy_from_slice(header.as_bytes());
+    bytes
+}
+
+fn first_line(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes.split(|byte| *byte == b'\n').next().unwrap()).into_owned()
+}
+
 fn content(label: &str) -> Vec<u8> {
+    if label.starts_with(DATABASE) {
+        return database_content(label);
+    }
     let len = if label.contains("photos") { PHOTO_BYTES } else { DOCUMENT_BYTES };
     [label.as_bytes(), b"\n", &noise(label, len)].concat()
 }
 
 pub fn read_tree(root: &Path) -> Tree {
     let label = |bytes: Vec<u8>| {
-        let first_line = String::from_utf8_lossy(bytes.split(|byte| *byte == b'\n').next().unwrap());
-        if bytes == content(&first_line) { first_line.into_owned() } else { GARBLED.into() }
+        let label = first_line(&bytes);
+        if bytes == content(&label) { label } else { GARBLED.into() }
     };
     let entry = |path: &PathBuf| (path.strip_prefix(root).unwrap().into(), fs::read(path).ok().map(label));
     paths_below(root).iter().map(entry).collect()

@@ -132,7 +132,18 @@ impl Household {
 
     pub fn work_on_every_machine(&mut self) -> Checked {
         let diary = Path::new("home/documents/0");
-        (0..self.machines.len()).try_for_each(|index| self.change_files(index, |files| files.write(diary)))
+        for index in 0..self.machines.len() {
+            self.machines[index].files.transact();
+            self.change_files(index, |files| files.write(diary))?;
+        }
+        Ok(())
+    }
+
+    /// The first change splits the database's chunks, and the second one shares most of the small chunks.
+    pub fn add_database(&mut self, index: usize) -> Checked {
+        self.change_files(index, Files::create_database)?;
+        self.change_files(index, |files| files.transact())?;
+        self.change_files(index, |files| files.transact())
     }
 
     pub fn keep_last(&self, count: u64) -> Checked {

@@ -64,6 +64,10 @@ pub enum Step {
         path: PathBuf,
         count: u32,
     },
+    /// Gives the machine a database, which changes in place in the next backups and on every later day.
+    Database {
+        who: Who,
+    },
     /// Deletes a file or a directory.
     Delete {
         who: Who,
@@ -260,6 +264,7 @@ impl Household {
         match step {
             Step::Edit { who, path } => self.change_files(index(who), |files| files.write(path)),
             Step::Grow { who, path, count } => self.change_files(index(who), |files| files.grow(path, *count)),
+            Step::Database { who } => self.add_database(index(who)),
             Step::Delete { who, path } => self.change_files(index(who), |files| files.remove(path)),
             Step::Blank { who, path } => self.change_files(index(who), |files| files.blank(path)),
             Step::Encrypt { who, path } => self.attack(index(who), path),
