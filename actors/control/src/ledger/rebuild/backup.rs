@@ -7,8 +7,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use protocol::{ids::Hash, names::ObjectName};
 
-/// The backup interval after changes that cannot be recovered from anywhere else.
-const URGENT_INTERVAL: Duration = Duration::from_secs(5);
+/// The backup interval after changes that cannot be recovered from anywhere else. A machine that enrolls within this
+/// time before the loss of all orchestrators must enroll again.
+const URGENT_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval after changes that a rebuild can recover from the commits in the storage.
 const ROUTINE_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// Replaces `ROUTINE_INTERVAL` when somebody has asked for the backup status.
@@ -185,8 +186,8 @@ mod tests {
             LedgerFingerprint { suspects: 1, ..NOW },
         ] {
             assert!(
-                !is_backup_due(last(before, 4, 1000).as_ref(), &NOW, false)
-                    && is_backup_due(last(before, 5, 1000).as_ref(), &NOW, false)
+                !is_backup_due(last(before, 1, 1000).as_ref(), &NOW, false)
+                    && is_backup_due(last(before, 2, 1000).as_ref(), &NOW, false)
             );
             assert!(lacks_urgent_changes(last(before, 0, 0).as_ref(), &NOW));
         }
