@@ -72,6 +72,8 @@ pub enum OutageCause {
     OtherRepository,
     /// It refuses the credential.
     CredentialRefused,
+    /// It refuses the credential that its role gives.
+    RoleRefused,
     /// Its role gives no credential, or is not configured.
     NoRoleCredential,
     /// It has not answered in time.
@@ -92,6 +94,7 @@ pub fn classify_outage(error: &str) -> OutageCause {
         ("its marker is missing", OutageCause::MarkerMissing),
         ("not even its marker", OutageCause::MarkerMissing),
         ("its marker names another repository", OutageCause::OtherRepository),
+        ("The provider in [[bucket_role]] must give", OutageCause::RoleRefused),
         ("the storage refused ", OutageCause::CredentialRefused),
         ("the storage's disk failed", OutageCause::DiskFailed),
         ("cannot connect to ", OutageCause::ConnectFailed),

@@ -8,7 +8,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::ProblemText;
+use super::{ProblemText, storages::check_role_advice};
 use crate::{
     advice::{
         self, Cure,
@@ -115,6 +115,9 @@ pub fn failing(
         Some(record) if record.settings.remote().is_some() => problem
             .step(format!("Run {run} on the server, which tries the remote and names the cause."))
             .otherwise(format!("If its login or its host key has changed, run {adopt}.")),
+        Some(_) if matches!(outage, OutageCause::NoRoleCredential | OutageCause::RoleRefused) => {
+            problem.step(check_role_advice()).otherwise(retry)
+        }
         Some(_) if outage == OutageCause::CredentialRefused => {
             problem.step(format!("If its credential has changed, run {adopt}.")).otherwise(retry)
         }

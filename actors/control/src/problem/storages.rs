@@ -79,7 +79,7 @@ pub fn unreachable(storage: &str, outage: OutageCause, error: &str, is_built_in:
             waits.error(error).step("Check that the right disk or bucket is at its address.")
         }
         OutageCause::CredentialRefused => waits.error(error).step(adopt),
-        OutageCause::NoRoleCredential => waits.error(error).step(check_role_advice()),
+        OutageCause::NoRoleCredential | OutageCause::RoleRefused => waits.error(error).step(check_role_advice()),
         OutageCause::TimedOut | OutageCause::ConnectFailed | OutageCause::Other => {
             waits.error(error).step(check_storage_advice(storage, None))
         }
@@ -115,7 +115,7 @@ pub fn with_promotion(unreachable: &HealthIssue, copy: &str, as_of: &str, is_inc
 
 pub fn partly_unreachable(storage: &str, orchestrators: &str, error: &str) -> HealthIssue {
     let step = match classify_outage(error) {
-        OutageCause::NoRoleCredential => check_role_advice(),
+        OutageCause::NoRoleCredential | OutageCause::RoleRefused => check_role_advice(),
         _ => format!("Check the network of {orchestrators}."),
     };
     ProblemText::new(format!("The storage {storage} is unreachable from {orchestrators}."))
@@ -253,11 +253,11 @@ pub fn renewal_fails(
     ProblemText::new(headline).error(error).step(check_role_advice()).into_issue(IssueKind::Credential)
 }
 
-fn check_role_advice() -> String {
+pub(super) fn check_role_advice() -> String {
     with_details(
         "Check [[bucket_role]] and its provider.",
         "That section is in each orchestrator's configuration, and a change of it needs a restart. Work continues by \
-         itself when the provider is back.",
+         itself when the provider gives a credential that the bucket accepts.",
     )
 }
 

@@ -36,6 +36,7 @@ const AT: UnixMillis = UnixMillis(1_800_000_000_000);
 const DAYS: Duration = Duration::from_secs(2 * 86_400);
 const PC: &str = "laptop";
 const REFUSED: &str = "the storage refused nuthatch: HTTP 403 (SignatureDoesNotMatch). Check the secret key.";
+const ROLE_REFUSED: &str = "the storage refused a: HTTP status 403. The provider in [[bucket_role]] must give a key";
 const DOWN: &str = "the storage request for nuthatch failed: cannot connect to nas.lan:9300: connection refused";
 const SILENT: &str = "cannot reach 192.0.2.7:7300: no answer";
 const RULE: &str = "The lifecycle rule \"old\" deletes all objects after 30 days.";
@@ -167,6 +168,7 @@ fn of_storages() -> Vec<HealthIssue> {
         unreachable(&empty, false),
         unreachable("its marker names another repository, 0f3a, so it is not used", true),
         unreachable(REFUSED, false),
+        unreachable(ROLE_REFUSED, false),
         unreachable("the storage's disk failed: Input/output error (os error 5)", true),
         unreachable(DOWN, false),
         storages::not_mounted(&unreachable(&empty, true), "/mnt/backup/nuthatch"),

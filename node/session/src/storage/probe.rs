@@ -105,7 +105,9 @@ pub async fn role_findings(session: &OperatorSession, location: &Storage) -> Vec
 /// The error with which a location has refused an orchestrator's credential.
 fn find_refusal(diagnostics: wire::NodeDiagnostics, location: &Storage) -> Option<String> {
     let unreachable = diagnostics.unreachable.into_iter().find(|unreachable| unreachable.storage == location.name)?;
-    (classify_outage(&unreachable.why) == OutageCause::CredentialRefused).then_some(unreachable.why)
+    let is_refused =
+        matches!(classify_outage(&unreachable.why), OutageCause::CredentialRefused | OutageCause::RoleRefused);
+    is_refused.then_some(unreachable.why)
 }
 
 /// Fails if the findings of a location that was just recorded show that no orchestrator's role works.

@@ -61,6 +61,8 @@ pub fn advice_cures_a_missing_role_and_an_absent_provider() {
     provide_credential(&fleet, "a-wrong-key");
     issue.assert_clears();
     fleet.add_storage("main", &["--adopt"]).fails(1, "invalid", &["works on no orchestrator", "the storage refused"]);
+    let advice = Issue::of_cluster(&fleet, "storage_unreachable").advice("the storage refused");
+    assert!(!advice.says("and its provider").text.contains("--adopt"), "{}", advice.text);
     // The bucket refuses that credential, so it is replaced long before the half of its life.
     provide_credential(&fleet, "the-secret-key");
     poll_slowly(|| fleet.operator(&["cluster", "status"]).json(), |status| status["problems"] == json!([]));

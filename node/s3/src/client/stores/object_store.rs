@@ -143,7 +143,7 @@ impl S3ObjectStore {
                     Err(error) => matches!(error, StoreError::Unclear { .. }),
                 };
                 if !should_retry || attempt >= self.retries_max || self.clock.monotonic() >= deadline {
-                    return result.inspect_err(|error| self.signer_source.note_error(error));
+                    return result.map_err(|error| self.signer_source.handle_error(error));
                 }
             }
             self.clock.sleep(Backoff::uncapped(FIRST_RETRY_DELAY).delay(attempt)).await;
@@ -217,8 +217,7 @@ impl S3ObjectStore {
             return Ok(response);
         }
         let error = failure_in(what, status.as_u16(), &read_error_body(&self.connection, what, response).await);
-        self.signer_source.note_error(&error);
-        Err(error)
+        Err(self.signer_source.handle_error(error))
     }
 
     /// The repository's objects whose keys begin with this, sorted by path. Some servers list in an order of their own.

@@ -9,7 +9,7 @@ use crate::client::{
     location::BucketLocation,
     roles::{BucketRole, RoleCredential},
     tickets::ticket_signer::TicketSigner,
-    transport::response::failure_of_s3_error,
+    transport::response::{failure_of_s3_error, with_role_advice},
 };
 
 /// Signs requests with one credential.
@@ -66,10 +66,14 @@ impl SignerSource {
         Ok(signers)
     }
 
-    /// Lets a role replace its credential soon if the error is a refusal.
-    pub fn note_error(&self, error: &StoreError) {
-        if let (Self::Role { role, .. }, StoreError::Refused { .. }) = (self, error) {
-            role.note_refusal();
+    /// If the error is a refusal of a role, lets the role replace its credential soon, and points to its provider.
+    pub fn handle_error(&self, error: StoreError) -> StoreError {
+        match (self, error) {
+            (Self::Role { role, .. }, StoreError::Refused { what, answer }) => {
+                role.note_refusal();
+                StoreError::Refused { what, answer: with_role_advice(answer) }
+            }
+            (_, error) => error,
         }
     }
 

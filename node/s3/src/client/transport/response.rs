@@ -11,6 +11,17 @@ pub const BODY_LIMIT_ADVICE: &str = "The server, or a reverse proxy before it, l
     nginx, set `client_max_body_size 0`";
 const USAGE_LIMIT_ADVICE: &str = "The provider limits downloads or requests. Raise that limit, or wait until it is reset. \
     Deleting backups does not help";
+const UNKNOWN_KEY_ADVICE: &str = "The storage does not know this access key. To replace the cluster's credential, run \
+    `nuthatch storage add` with --adopt, or `storage copy add` for a copy";
+const WRONG_SECRET_ADVICE: &str = "The secret key does not match the access key, or the region is wrong. To correct them \
+    for the cluster, run `nuthatch storage add` with --adopt, or `storage copy add` for a copy";
+const EXPIRED_TOKEN_ADVICE: &str = "The session token has expired. Run `nuthatch storage add` with --adopt and a new \
+    temporary credential, or with permanent keys";
+const DENIED_ADVICE: &str = "The key may not do this, or the ticket has expired: it must be allowed to put, get and list \
+    there (and to delete, for pruning), and clocks must be right";
+/// `classify_outage` recognises this advice by its first words.
+const ROLE_ADVICE: &str = "The provider in [[bucket_role]] must give a credential that is allowed to put, get and list \
+    there (and to delete, for pruning), and clocks must be right";
 
 /// Classifies an error response. `code` and `message` come from S3's error document, if there is one.
 pub fn classify_failure(what: &str, status: u16, code: Option<&str>, message: Option<&str>) -> StoreError {
@@ -160,21 +171,21 @@ fn answer_with_advice(status: u16, code: Option<&str>, message: Option<&str>) ->
     }
 }
 
+/// Replaces the advice about a stored key in an answer to a role, whose credential only its provider can change.
+pub fn with_role_advice(answer: String) -> String {
+    let about_keys = [UNKNOWN_KEY_ADVICE, WRONG_SECRET_ADVICE, EXPIRED_TOKEN_ADVICE, DENIED_ADVICE];
+    match about_keys.into_iter().find_map(|advice| answer.strip_suffix(advice)) {
+        Some(quoted) => format!("{quoted}{ROLE_ADVICE}"),
+        None => answer,
+    }
+}
+
 /// The remedy for an error response, if one is known.
 fn advice(status: u16, code: &str) -> Option<&'static str> {
     Some(match (status, code) {
-        (_, "InvalidAccessKeyId" | "NotSignedUp") => {
-            "The storage does not know this access key. To replace the cluster's credential, run `nuthatch storage \
-             add` with --adopt, or `storage copy add` for a copy"
-        }
-        (_, "SignatureDoesNotMatch") => {
-            "The secret key does not match the access key, or the region is wrong. To correct them for the cluster, \
-             run `nuthatch storage add` with --adopt, or `storage copy add` for a copy"
-        }
-        (_, "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken") => {
-            "The session token has expired. Run `nuthatch storage add` with --adopt and a new temporary credential, \
-             or with permanent keys"
-        }
+        (_, "InvalidAccessKeyId" | "NotSignedUp") => UNKNOWN_KEY_ADVICE,
+        (_, "SignatureDoesNotMatch") => WRONG_SECRET_ADVICE,
+        (_, "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken") => EXPIRED_TOKEN_ADVICE,
         (_, "NoSuchBucket" | "InvalidBucketName") => {
             "Create that bucket, or correct its name. Use --virtual-host if the server expects the bucket in the host \
              name"
@@ -186,10 +197,7 @@ fn advice(status: u16, code: &str) -> Option<&'static str> {
         (301 | 307, _) | (400, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException") => {
             "The bucket is in another region, or at another address: give the right --region and --endpoint"
         }
-        (_, "AccessDenied" | "AllAccessDisabled") | (401 | 403, "") => {
-            "The key may not do this, or the ticket has expired: it must be allowed to put, get and list there (and \
-             to delete, for pruning), and clocks must be right"
-        }
+        (_, "AccessDenied" | "AllAccessDisabled") | (401 | 403, "") => DENIED_ADVICE,
         (_, "InvalidRegionName") => "Leave out --region, or give one of the provider's regions",
         (_, "AccessControlListNotSupported") => PROBE_AGAIN_ADVICE,
         (413, _) | (_, "EntityTooLarge") => BODY_LIMIT_ADVICE,
