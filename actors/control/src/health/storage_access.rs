@@ -1,5 +1,5 @@
 //! Warns of the two things that end the access to a working storage on a fixed date: its server's TLS certificate, and
-//! a temporary credential.
+//! a temporary credential. It also reports a copy that refuses its role.
 
 use std::ops::Range;
 
@@ -9,7 +9,10 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::problem::storages::{self, NamedLocation};
+use crate::{
+    advice::sentences::OutageCause,
+    problem::storages::{self, NamedLocation},
+};
 
 /// The time before a certificate's end from which it is reported.
 const NOTICE_MS: u64 = 21 * 86_400_000;
@@ -30,6 +33,8 @@ pub struct LocationAccess<'a> {
     pub certificate: Option<Range<UnixMillis>>,
     /// Whether the credential has a session token.
     pub is_credential_temporary: bool,
+    /// The cause, if the last request has failed.
+    pub outage: Option<OutageCause>,
 }
 
 impl LocationAccess<'_> {
@@ -37,7 +42,7 @@ impl LocationAccess<'_> {
     pub fn issues(&self, now: UnixMillis) -> Vec<(String, HealthIssue)> {
         let about =
             if self.is_primary { self.storage.to_owned() } else { format!("{}/{}", self.storage, self.location.name) };
-        let issues = [self.certificate_issue(now), self.credential_issue()];
+        let issues = [self.certificate_issue(now), self.credential_issue(), self.role_issue()];
         issues.into_iter().flatten().map(|issue| (about.clone(), issue)).collect()
     }
 
@@ -59,6 +64,12 @@ impl LocationAccess<'_> {
 
     fn credential_issue(&self) -> Option<HealthIssue> {
         self.is_credential_temporary.then(|| storages::temporary_credential(self.subject(), self.location))
+    }
+
+    /// A primary that refuses its role is reported as unreachable instead.
+    fn role_issue(&self) -> Option<HealthIssue> {
+        let is_refused = !self.is_primary && self.outage == Some(OutageCause::RoleRefused);
+        is_refused.then(|| storages::copy_refuses_role(&self.location.name))
     }
 }
 
@@ -90,6 +101,7 @@ mod tests {
             is_primary: true,
             certificate: None,
             is_credential_temporary: false,
+            outage: None,
         }
     }
 

@@ -23,7 +23,7 @@ use protocol::{
 use self::table::new_issue;
 pub use self::{
     machines::locked_out,
-    storages::{NamedLocation, renewal_fails},
+    storages::{NamedLocation, copy_refuses_role, renewal_fails},
 };
 use crate::{
     advice::sentences::{first_sentence, split_brief_error, split_details, with_details},

@@ -253,6 +253,13 @@ pub fn renewal_fails(
     ProblemText::new(headline).error(error).step(check_role_advice()).into_issue(IssueKind::Credential)
 }
 
+/// A copy refuses the credential that an orchestrator has from its role.
+pub fn copy_refuses_role(copy: &str) -> HealthIssue {
+    ProblemText::new(format!("The copy {copy} refuses the credential of its role."))
+        .step(check_role_advice())
+        .into_issue(IssueKind::Configuration)
+}
+
 pub(super) fn check_role_advice() -> String {
     with_details(
         "Check [[bucket_role]] and its provider.",

@@ -174,6 +174,7 @@ fn of_storages() -> Vec<HealthIssue> {
         storages::not_mounted(&unreachable(&empty, true), "/mnt/backup/nuthatch"),
         storages::with_promotion(&unreachable(DOWN, false), "far", &AT.utc(), true),
         storages::partly_unreachable("main", "two", DOWN),
+        storages::copy_refuses_role("far"),
         storages::full("main"),
         storages::short_of_space(main, &space(true), true, 1 << 41),
         storages::short_of_space(main, &space(false), false, 1 << 41),

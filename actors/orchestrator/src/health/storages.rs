@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control::{
+    advice::sentences::classify_outage,
     cluster_health::{LocationFindings, describe_storages, space::SpaceReading},
     health::{StorageAvailability, storage_access::LocationAccess},
     problem::{NamedLocation, renewal_fails},
@@ -44,7 +45,8 @@ pub enum RefreshScope {
     Primaries,
     /// The copies that are due.
     Copies,
-    /// All primaries, and the copies that answered last time. A person must not wait for an unplugged disk.
+    /// All primaries, and the copies that answered last time. A person must not wait for an unplugged disk. A copy with a
+    /// role is always asked, because its provider may have been corrected since.
     Online,
     /// One location.
     Location(RepositoryId, Slot),
@@ -58,6 +60,7 @@ struct WatchedLocation {
     storage_name: String,
     is_primary: bool,
     is_removable: bool,
+    has_role: bool,
     probe: LocationProbe,
 }
 
@@ -70,7 +73,7 @@ impl WatchedLocation {
         match scope {
             RefreshScope::Primaries => self.is_primary && self.is_due(now),
             RefreshScope::Copies => !self.is_primary && self.is_due(now),
-            RefreshScope::Online => self.is_primary || self.probe.outage.is_none(),
+            RefreshScope::Online => self.is_primary || self.has_role || self.probe.outage.is_none(),
             RefreshScope::Location(repository, slot) => self.repository == repository && self.slot == slot,
         }
     }
@@ -103,6 +106,7 @@ fn watched_locations(context: &Context) -> Vec<WatchedLocation> {
             storage_name: storage.name.clone(),
             is_primary: location.slot == primary,
             is_removable: location.settings.is_removable,
+            has_role: location.storage.has_flag(StorageFlag::Role),
             probe: probes.remove(&(storage.repository, location.slot)).unwrap_or_default(),
         }));
     }
@@ -274,6 +278,7 @@ fn access_issues(
         is_primary: watched.is_primary,
         certificate: store.certificate(),
         is_credential_temporary: store.is_credential_temporary,
+        outage: watched.probe.outage.as_ref().map(|(_, error)| classify_outage(error)),
     };
     Some(access.issues(now))
 }

@@ -2,7 +2,7 @@
 
 use control::{
     advice::sentences::{OutageCause, classify_outage},
-    problem::ProblemText,
+    problem::{ProblemText, copy_refuses_role},
     text::escape_controls,
 };
 use env::{Env, store::StoreError};
@@ -64,7 +64,7 @@ fn with_credential_finding(
     findings
 }
 
-/// Returns a finding for each orchestrator whose role gives no credential, or one that a primary refuses, after a
+/// Returns a finding for each orchestrator whose role gives no credential, or one that the location refuses, after a
 /// location with a role was added. They are warnings if another orchestrator has a credential that is not refused.
 #[env::boxed]
 pub async fn role_findings(session: &OperatorSession, location: &Storage) -> Vec<ProbeResult> {
@@ -73,7 +73,7 @@ pub async fn role_findings(session: &OperatorSession, location: &Storage) -> Vec
     }
     // The location has been added, so a failure here is left to `status`.
     let Ok(roster) = session.operator.roster().await else { return Vec::new() };
-    // This makes each orchestrator wait for its provider's first answer, and try that credential on the primaries.
+    // This makes each orchestrator wait for its provider's first answer, and try that credential on the location.
     let all_diagnostics = session.operator.call_each_node(&roster, wire::GetDiagnostics {}).await;
     let statuses = session.operator.call_each_node(&roster, wire::Status {}).await;
 
@@ -81,7 +81,8 @@ pub async fn role_findings(session: &OperatorSession, location: &Storage) -> Vec
     let mut has_credential = false;
     for (((node, _), status), diagnostics) in roster.nodes.iter().zip(statuses).zip(all_diagnostics) {
         let Ok(status) = status else { continue };
-        if let Some(refusal) = diagnostics.ok().and_then(|diagnostics| find_refusal(diagnostics, location)) {
+        let as_primary = diagnostics.ok().and_then(|diagnostics| find_primary_refusal(diagnostics, location));
+        if let Some(refusal) = as_primary.or_else(|| find_copy_refusal(&status, location)) {
             let observation = format!("{}: {}.", node.name, refusal.trim_end_matches('.'));
             findings.push(ProbeResult::warning(ROLE_CHECK, escape_controls(&observation), REFUSED_ROLE_ADVICE));
             continue;
@@ -102,12 +103,19 @@ pub async fn role_findings(session: &OperatorSession, location: &Storage) -> Vec
     findings
 }
 
-/// The error with which a location has refused an orchestrator's credential.
-fn find_refusal(diagnostics: wire::NodeDiagnostics, location: &Storage) -> Option<String> {
+/// The error with which a primary has refused an orchestrator's credential.
+fn find_primary_refusal(diagnostics: wire::NodeDiagnostics, location: &Storage) -> Option<String> {
     let unreachable = diagnostics.unreachable.into_iter().find(|unreachable| unreachable.storage == location.name)?;
     let is_refused =
         matches!(classify_outage(&unreachable.why), OutageCause::CredentialRefused | OutageCause::RoleRefused);
     is_refused.then_some(unreachable.why)
+}
+
+/// The text of the issue with which an orchestrator reports that a copy has refused its credential.
+fn find_copy_refusal(status: &wire::NodeStatus, location: &Storage) -> Option<String> {
+    let refusal = copy_refuses_role(&location.name);
+    let mut issues = status.storages()?.into_iter().flat_map(|storage| storage.issues);
+    issues.any(|(_, issue)| issue == refusal).then_some(refusal.text)
 }
 
 /// Fails if the findings of a location that was just recorded show that no orchestrator's role works.

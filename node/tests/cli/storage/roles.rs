@@ -26,11 +26,11 @@ fn provide_credential(fleet: &Fleet, secret: &str) {
     put(&fleet.path("answer"), &answer.to_string());
 }
 
-/// Restarts the orchestrator with a role for the prefix `fleet`.
-fn configure_role(fleet: &mut Fleet) {
+/// Restarts the orchestrator with a role for this prefix.
+fn configure_role(fleet: &mut Fleet, prefix: &str) {
     let config = fleet.path("orchestrator.toml");
     let section = format!(
-        "[[bucket_role]]\nbucket = \"{}/bucket/fleet\"\nprovider = \"process\"\ncommand = \"cat {}\"\n",
+        "[[bucket_role]]\nbucket = \"{}/bucket/{prefix}\"\nprovider = \"process\"\ncommand = \"cat {}\"\n",
         fleet.storage.said[0],
         fleet.file("answer")
     );
@@ -55,7 +55,7 @@ pub fn advice_cures_a_missing_role_and_an_absent_provider() {
     assert!(fleet.operator(&["storage", "list"]).well().to_string().contains("\"role\""));
     Issue::of_cluster(&fleet, "credential").advice("has no [[bucket_role]]").says("Check [[bucket_role]]");
 
-    configure_role(&mut fleet);
+    configure_role(&mut fleet, "fleet");
     let issue = Issue::of_cluster(&fleet, "credential");
     issue.advice("cat has failed").says("and its provider");
     provide_credential(&fleet, "a-wrong-key");
@@ -90,4 +90,10 @@ pub fn advice_cures_a_missing_role_and_an_absent_provider() {
     let copy = ["storage", "copy", "add", "other", "--endpoint", &address("other"), "--use-role"];
     let keys = ["--access-key-file", &fleet.file("access"), "--secret-key-file", &fleet.file("secret")];
     fleet.operator(&[&copy[..], &keys].concat()).fails(1, "invalid", &unusable);
+    provide_credential(&fleet, "a-wrong-key");
+    configure_role(&mut fleet, "other");
+    let adopt = [&copy[..], &keys, &["--adopt"]].concat();
+    fleet.operator(&adopt).fails(1, "invalid", &["works on no orchestrator", "refuses the credential"]);
+    provide_credential(&fleet, "the-secret-key");
+    poll_slowly(|| fleet.operator(&adopt).code, |code| *code == 0);
 }
