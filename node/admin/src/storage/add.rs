@@ -119,10 +119,15 @@ pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliE
         })
         .await?;
 
-    // A refill has warnings of its own, which a second attempt would not repeat.
-    if !args.refill {
-        require_role_credential(&storage, &findings)?;
+    // The warnings of a refill precede a failure, because a second attempt would not repeat all of them.
+    if !unerased.is_empty() {
+        output.note(&format!("Warning: {}", erased_files_warning(&unerased)));
     }
+    for note in relisting_notes(&relistings) {
+        output.note(&note);
+    }
+    require_role_credential(&storage, &findings)?;
+
     let possibly_unerased = relistings.iter().flat_map(|plan| &plan.possibly_unerased);
     let report = StorageAddReport {
         name: &storage.name,
@@ -134,12 +139,6 @@ pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliE
     output.result_with_advice(report, || result_text(&args, &storage, is_known));
     for danger in risk_warnings(&findings) {
         output.note(&format!("Note: {danger}"));
-    }
-    if !unerased.is_empty() {
-        output.note(&format!("Warning: {}", erased_files_warning(&unerased)));
-    }
-    for note in relisting_notes(&relistings) {
-        output.note(&note);
     }
     if was_pruned {
         output.note("Note: Pruning of this storage is now off, because archived packs cannot be pruned.");
@@ -199,7 +198,7 @@ async fn add_storage(
         return created_key.delete_on_failure(added, output).await;
     }
     let added = created_key.keep(added, output)?;
-    if args.refill {
+    if args.refill && require_role_credential(&added.storage, &added.findings).is_ok() {
         await_ledger_backup(session, output).await;
     }
     Ok(added)

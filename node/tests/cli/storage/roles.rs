@@ -94,6 +94,7 @@ pub fn advice_cures_a_missing_role_and_an_absent_provider() {
     configure_role(&mut fleet, "other");
     let adopt = [&copy[..], &keys, &["--adopt"]].concat();
     fleet.operator(&adopt).fails(1, "invalid", &["works on no orchestrator", "refuses the credential"]);
+    fleet.add_storage("main", &["--refill", "--use-role"]).fails(1, "invalid", &["works on no orchestrator"]);
     provide_credential(&fleet, "the-secret-key");
     poll_slowly(|| fleet.operator(&adopt).code, |code| *code == 0);
 }
