@@ -17,7 +17,7 @@ use crate::{
         agent::eventually,
         fleet::{Done, FAKETIME, Fleet, Node, nuthatch, put, run},
         host::split_line,
-        trees::{assert_same_content, copy_tree, put_noise, restored_path},
+        trees::{assert_same_content, copy_tree, files_below, put_noise, restored_path},
     },
 };
 
@@ -74,6 +74,43 @@ fn an_old_cluster_drops_nothing_until_the_first_prune_after_its_upgrade() {
     site.admin("storage prune --dry-run").well();
     assert_eq!(site.count_dropped(), 0);
     site.drop_records_and_restore();
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_disk_that_is_added_after_a_drop_names_the_backups_that_no_prune_has_recorded() {
+    let mut site = Site::with_purged_snapshots(None, None);
+    site.pass_month();
+    assert_ne!(site.admin("storage prune --now").well()["records_dropped"], 0);
+    fs::create_dir(site.fleet.path("usb")).unwrap();
+    let usb = site.fleet.file("usb");
+    let add = format!("storage copy add usb --dir {usb} --any-dir --no-service --address 127.0.0.1 --port 0");
+    let first_round = || {
+        let notes = site.admin(&add).well()["notes"].to_string();
+        site.admin("storage copy remove usb --yes").well();
+        notes
+    };
+    let delete = |location: &str, part: &str| {
+        let mut files = files_below(&site.fleet.path(location));
+        files.retain(|file| file.to_string_lossy().contains(part));
+        assert!(!files.is_empty(), "{location} has no {part}");
+        for file in files {
+            fs::remove_file(file).unwrap();
+        }
+    };
+    let dropped = &site.purged[3];
+    first_round();
+
+    delete("storage", dropped);
+    let notes = first_round();
+    assert!(!notes.contains("does not list"), "the snapshot was purged: {notes}");
+
+    // Without a prune record, the commit is like one that a rebuild from an older disk has never seen.
+    delete("storage", dropped);
+    delete("storage", "/pruned/");
+    delete("usb", "/pruned/");
+    let notes = first_round();
+    assert!(notes.contains("1 backup that the cluster does not list") && notes.contains(&dropped[..8]), "{notes}");
 }
 
 impl Site {
