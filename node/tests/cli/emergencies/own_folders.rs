@@ -309,4 +309,9 @@ fn a_newer_disk_stops_the_rebuild_if_it_is_mounted_and_warns_a_recovery_if_it_re
     let recover = format!("echo {} | nuthatch recover --token-file /line --to /back --yes", home.words);
     let recovered = spare.run(&recover);
     assert!(recovered.code == 0 && recovered.stderr.contains("may have newer backups"), "{recovered:?}");
+
+    assert!(recovered.stderr.contains("snapshots --kit-file FILE --from-storage LOCATION"), "{recovered:?}");
+    let list = format!("echo {} | nuthatch snapshots --kit-file - --from-storage /mnt/usb --client desk", home.words);
+    let stored = home.server_with(HOME_DISK).run(&format!("{list} --json")).well();
+    assert!(stored["snapshots"].as_array().unwrap().len() > snapshot_ids(&spare).len(), "{stored}");
 }

@@ -47,8 +47,9 @@ pub async fn show_cautions(
     if client.has_returned_backups().await {
         let text = format!(
             "This machine may have newer backups than those that are restored here: a copy has some that the server \
-             does not list. {} on the server names them, and says how to restore them.",
-            command!("nuthatch status")
+             does not list. {} lists them, with that copy's mount point or address as LOCATION. Restore them with the \
+             same options.",
+            command!("nuthatch snapshots --kit-file FILE --from-storage LOCATION").as_written()
         );
         let level = CautionLevel::Warning;
         reporter.show_worded(CautionWording { kind: "unlisted_backups", level, text, alternative: None });
