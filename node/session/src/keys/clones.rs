@@ -26,8 +26,9 @@ fn warning(clones: &Clones) -> Option<String> {
             command!("nuthatch separate").as_written().line()
         )),
         (_, false) => Some(format!(
-            "this machine's keys were copied, or restored to an earlier state: {others} has used them since. If that \
-             was this machine, no action is needed. If it is another machine that is still in use, run this here: {}",
+            "this machine's keys were copied, or the machine or its server was restored to an earlier state: the keys \
+             were last used on {others}. If that is this machine, no action is needed. If it is another machine that is \
+             still in use, run this here: {}",
             command!("nuthatch separate").line()
         )),
     }
@@ -49,7 +50,7 @@ mod tests {
         let seen = human::time(other.seen);
         assert_eq!(warning(&Clones::default()), None);
         for (are_concurrent, words) in
-            [(true, ["mixed", "also in use"]), (false, ["earlier state", "no action is needed"])]
+            [(true, ["mixed", "also in use"]), (false, ["its server was restored", "no action is needed"])]
         {
             let text = warning(&Clones { others: vec![other.clone()], are_concurrent }).unwrap();
             let common = ["attic", seen.as_str(), "nuthatch separate"];
