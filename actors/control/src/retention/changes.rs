@@ -262,6 +262,12 @@ impl SeriesChanges {
         self.bases().any(BaseSnapshot::is_held)
     }
 
+    /// Whether it is unusual for the next snapshot to lack this many bytes of a predecessor that has `size_before`.
+    pub fn is_unusual_byte_loss(&self, at: UnixMillis, size_before: TreeSize, lost_bytes: u64) -> bool {
+        let [by_bytes, _] = &self.trackers;
+        by_bytes.is_unusual(at, size_before.bytes, lost_bytes)
+    }
+
     /// The amounts to record for the next snapshot, which is committed `at` that time.
     pub fn judge_partial_change(&self, change: &PartialChange, at: UnixMillis) -> Vec<(Measure, ChangeAmount)> {
         let judge = |measure| Some((measure, change.judge(measure, self.usual_amount(measure, at))?));

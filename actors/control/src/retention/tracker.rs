@@ -322,13 +322,16 @@ impl LossTracker {
         })
     }
 
+    /// Whether a loss from a snapshot of this size is not usual, and continues no other.
+    pub fn is_unusual(&self, now: UnixMillis, size: u64, lost: u64) -> bool {
+        let is_continued = self.last_notable_loss.is_some_and(|(_, last)| is_similar(last.loss_scaled_to(size), lost));
+        !is_similar(self.usual_loss(now, size), lost) && !is_continued
+    }
+
     /// The watch that a loss starts, unless the loss is usual or continues another.
     fn watch_if_unusual(&self, backup: &MeasuredBackup<'_>, change: SizeChange) -> Option<BaseState> {
         let usual = self.usual_loss(backup.at, change.size_before);
-        let is_continued = self
-            .last_notable_loss
-            .is_some_and(|(_, last)| is_similar(last.loss_scaled_to(change.size_before), change.lost));
-        let is_unusual = !is_similar(usual, change.lost) && !is_continued;
+        let is_unusual = self.is_unusual(backup.at, change.size_before, change.lost);
         let is_minor = change.lost < change.size_before / 4;
         is_unusual.then_some(BaseState::Watched(LossWatch {
             usual_loss: usual,

@@ -96,6 +96,8 @@ pub struct TreeComparison {
     /// The further chunks that it lacks if no small chunks can take the place of others. A hold must not end because
     /// another database has appeared.
     pub edited_chunks: u64,
+    /// The lost bytes that were in small chunks.
+    pub split_bytes: u64,
     /// The tree nodes of the base that it lacks.
     pub lost_nodes: TreeSize,
     /// The file chunks of the base whose ids it lacks. Moved data can count too.
@@ -371,6 +373,7 @@ pub async fn compare_trees(
         size: TreeSize { chunks: size.chunks.saturating_add_signed(split_growth), ..size },
         lost,
         edited_chunks: changed_chunks.saturating_sub(split_lost.chunks),
+        split_bytes: split_lost.bytes,
         lost_nodes,
         lost_ids: lost_ids.saturating_add(split_lost.chunks),
         wiped: wiped.saturating_add(split_lost.chunks).min(lost.chunks),

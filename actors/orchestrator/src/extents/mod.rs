@@ -306,7 +306,13 @@ async fn measure_tree(
             wiped_chunks: compared.wiped,
             gained_chunks: compared.gained,
         };
-        against_predecessor = Some((compared.size, Loss { base: sequence, size: compared.lost }, change));
+
+        // Sparse encryption leaves most small chunks in place. Daily edits do too, and must not make a loss usual.
+        let with_edits = compared.lost.plus(TreeSize { chunks: compared.edited_chunks, bytes: 0 });
+        let has_changed_most = excluded.is_none() && with_edits.chunks > size.chunks / 2;
+        let do_edits_count = has_changed_most && changes.is_unusual_byte_loss(committed_at, size, compared.split_bytes);
+        let lost = if do_edits_count { with_edits } else { compared.lost };
+        against_predecessor = Some((compared.size, Loss { base: sequence, size: lost }, change));
     }
     let Some((size, loss, change)) = against_predecessor else {
         let whole = compare_trees(trees, roots, &[], TreeSize::default(), ChunkIdentity::Id).await?;

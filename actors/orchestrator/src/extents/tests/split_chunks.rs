@@ -3,6 +3,7 @@
 use super::*;
 
 const DATABASE_BYTES: usize = 600_000;
+const DATABASE_CHUNKER: Chunker = Chunker { min: 4 << 10, average: 16 << 10, max: 64 << 10 };
 
 /// A machine whose database has been edited in nearly every chunk for four days.
 struct Server {
@@ -12,7 +13,7 @@ struct Server {
 
 impl Server {
     async fn new(documents: u64) -> Self {
-        let machine = Machine::with_chunker(Chunker { min: 4 << 10, average: 16 << 10, max: 64 << 10 });
+        let machine = Machine::with_chunker(DATABASE_CHUNKER);
         machine.write_documents(0..documents);
         let mut server = Self { machine, database: noise(1, DATABASE_BYTES) };
         for _ in 0..4 {
@@ -29,6 +30,13 @@ impl Server {
             self.database[pick(day << 32 | place, DATABASE_BYTES as u64) as usize] ^= 1;
         }
         self.machine.write(name, self.database.clone());
+    }
+
+    fn edit_evenly(&mut self, part: Range<usize>, distance: usize) {
+        for offset in part.step_by(distance) {
+            self.database[offset] ^= 1;
+        }
+        self.machine.write("database", self.database.clone());
     }
 }
 
@@ -57,6 +65,26 @@ async fn renaming_copying_restoring_and_a_busy_day_hold_nothing_but_encryption_d
     }
     server.machine.write("copy", older);
     assert_eq!(server.machine.back_up().await, NONE);
+}
+
+#[tokio::test]
+async fn sparse_encryption_of_a_quiet_database_loses_most_of_its_chunks() {
+    let machine = Machine::with_chunker(DATABASE_CHUNKER);
+    let mut server = Server { machine, database: noise(1, DATABASE_BYTES) };
+    server.edit("database", 0);
+    server.machine.back_up().await;
+    let tenth = DATABASE_BYTES / 10;
+    for day in 0..10 {
+        server.edit_evenly(day * tenth..(day + 1) * tenth, 4000);
+        server.machine.back_up().await;
+    }
+    assert!(server.machine.trees.chunks.len() > 1000, "the database is not split");
+
+    let size = server.machine.predecessor.unwrap().size;
+    server.edit_evenly(0..DATABASE_BYTES, 999);
+    server.machine.back_up().await;
+    let lost = server.machine.unexplained;
+    assert!(lost.chunks > size.chunks / 2, "{lost:?} of {size:?}");
 }
 
 #[tokio::test]
