@@ -1,14 +1,16 @@
 //! The times in which a series has lost data, whether or not its hold is still open.
 //!
 //! Invariant: a recorded loss rests on stored measurements alone, so neither a restore nor a release undoes it.
+//! A release only ends a shrinking with the backup that has shown it.
 
-use protocol::{replicated::Measure, time::UnixMillis};
+use protocol::{limits, replicated::Measure, time::UnixMillis};
 
 use super::{
     backup_change::BackupChange,
     disks::has_lost_disk,
     holds::{cause_of_shrinking, is_restore_of_earlier_data},
-    measured::MeasuredSnapshot,
+    measured::{MeasuredSnapshot, with_expected_sizes},
+    thresholds::is_about_as_large,
     tracker::{CONTINUED_LOSS_MS, RELATED_LOSS_MS},
 };
 
@@ -26,7 +28,7 @@ pub(super) struct LossPeriod {
     pub ended_at: Option<UnixMillis>,
 }
 
-/// Consecutive snapshots that were measured during a hold for replaced data, or one with which the series has halved.
+/// Consecutive snapshots that were measured during a hold for replaced data, or for a shrinking.
 pub(super) struct RecordedLoss {
     pub period: LossPeriod,
     /// Whether it began with a missing source or disk.
@@ -48,10 +50,8 @@ impl RecordedLoss {
             let attacked_count = series[first..].iter().take_while(|snapshot| snapshot.was_attacked).count();
             if attacked_count > 0 {
                 losses.extend(Self::of(series, first, first + attacked_count - 1));
-            } else if cause_of_shrinking(series, first - 1) == Some(0)
-                && !is_restore_of_earlier_data(&series[first - 1], &series[first])
-            {
-                losses.extend(Self::of(series, first, first));
+            } else if let Some(last) = last_of_shrinking(series, first) {
+                losses.extend(Self::of(series, first, last));
             }
         }
         losses
@@ -79,8 +79,30 @@ impl RecordedLoss {
         let mut records = BackupChange::records_showing_usual(&BackupChange::all_of(&series[..first]));
         records.extend([good, good + 1, first - 1, last].map(|index| series[index].sequence()));
         records.extend(change.sequences());
+        records.extend(series[first..=last].iter().take(limits::SUDDEN_BACKUPS).map(MeasuredSnapshot::sequence));
         records.extend(next.into_iter().chain(attack).map(MeasuredSnapshot::sequence));
         Some(Self { period, has_lost_disk, is_gap, records })
+    }
+}
+
+/// If a sudden shrinking begins with the snapshot at `first`, returns the position of the last one before the size was
+/// back. If it is not back, or an admin has confirmed the loss, that of the one with which the series has halved.
+fn last_of_shrinking(series: &[MeasuredSnapshot<'_>], first: usize) -> Option<usize> {
+    let halved = first + cause_of_shrinking(series, first - 1)?;
+    // Dropped records must not make a slow loss look sudden.
+    let mut steps = series[first..=halved].windows(2);
+    let is_sudden = steps.all(|pair| pair[1].loss().is_some_and(|loss| loss.base == pair[0].sequence()));
+    if !is_sudden || is_restore_of_earlier_data(&series[halved - 1], &series[halved]) {
+        return None;
+    }
+
+    let mut later_sizes = with_expected_sizes(series, first - 1);
+    let offset = later_sizes.position(|(later, expected)| is_about_as_large(expected, later.extent.size));
+    match offset.map(|offset| first + offset) {
+        // The loss begins after that snapshot.
+        Some(as_large) if as_large <= halved => None,
+        Some(regrown) if !series[halved].is_released => Some(regrown - 1),
+        _ => Some(halved),
     }
 }
 

@@ -31,6 +31,8 @@ pub(super) struct MeasuredSnapshot<'a> {
     pub looks_attacked: bool,
     /// The same, even if an admin has released it.
     pub was_attacked: bool,
+    /// Whether an admin has confirmed its losses.
+    pub is_released: bool,
     /// False if a person has forgotten it, or it was purged.
     pub is_judged: bool,
     pub is_purged: bool,
@@ -133,14 +135,15 @@ impl<'a> MeasuredSeries<'a> {
 
             let forgotten_by = disposition.as_ref().and_then(Disposition::forgotten).map(|forgotten| forgotten.by);
             let Findings { excluded, looks_attacked } = record.findings();
+            let is_released = Some(record.commit.lease) <= releases.released_through(&record.commit.series);
             let mut snapshot = MeasuredSnapshot {
                 record: entry.judged_record(),
                 extent,
                 comparison: ledger.comparison(entry.original),
                 excluded,
-                looks_attacked: looks_attacked
-                    && Some(record.commit.lease) > releases.released_through(&record.commit.series),
+                looks_attacked: looks_attacked && !is_released,
                 was_attacked: looks_attacked,
+                is_released,
                 is_judged,
                 is_purged: disposition.is_some_and(|disposition| disposition.is_purged()),
                 is_good: !is_incomplete && matches!(forgotten_by, None | Some(ForgottenBy::Policy(_))),

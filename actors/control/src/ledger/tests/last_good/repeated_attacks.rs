@@ -157,6 +157,27 @@ fn a_job_that_was_encrypted_and_deleted_beside_an_old_hold_is_good_after_its_res
 }
 
 #[test]
+fn a_small_job_stays_held_when_a_job_that_has_only_shrunk_is_back() {
+    // `main` has too few files for a hold for replaced data.
+    let in_steps = [Backup { lost: 3, ..calm(7) }, Backup { lost: 3, ..calm(4) }];
+    let at_once = [Backup { lost: 8, ..calm(2) }, calm(2)];
+    for shrinking in [in_steps, at_once] {
+        let (mut desk, [main, _]) = Desk::with_history("0.8.0", calm(10), calm(3));
+        for backup in shrinking {
+            desk.back_up("main", backup);
+        }
+        let shop = desk.back_up("shop", calm(3));
+        desk.back_up("shop", encrypted(3));
+        assert_eq!(desk.last_good(), [main, shop]);
+
+        let restored = desk.back_up("main", calm(10));
+        assert_eq!(desk.last_good(), [shop, restored]);
+        let [.., [newest, _]] = [(); 4].map(|()| desk.week(calm(10), calm(3)));
+        assert_eq!(desk.last_good(), [shop, newest]);
+    }
+}
+
+#[test]
 fn each_reinfection_is_held() {
     for shop_files in [7, 30] {
         let (mut office, [mut main, _, mut shop, _]) = Office::new(shop_files);
