@@ -1,8 +1,7 @@
 //! Finds the date in the name of an archive, in a path or in a tag.
 //!
-//! Borg's users tell their series apart by name. The paths cannot: all archives of `.` or of standard input have the
-//! same. Only the least ambiguous format in a name counts, so that `vm2001` and `web-01` before a date stay as they
-//! are.
+//! Borg's users tell their series apart by name. The paths cannot: all archives of standard input have the same. Only
+//! the least ambiguous format in a name counts, so that `vm2001` and `web-01` before a date stay as they are.
 
 use std::ops::RangeInclusive;
 

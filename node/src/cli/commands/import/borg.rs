@@ -111,6 +111,19 @@ struct BorgArchive {
     start: String,
     hostname: String,
     comment: String,
+    #[serde(default)]
+    command_line: Vec<String>,
+}
+
+impl BorgArchive {
+    /// The name of its series. Borg does not record the working directory, so each archive of `.` may be of another
+    /// one, and the date in its name may be all that tells them apart.
+    fn series(&self) -> String {
+        if self.command_line.iter().any(|word| Path::new(word) == Path::new(".")) {
+            return self.name.clone();
+        }
+        without_dates(&self.name, self.start.parse().unwrap_or_default())
+    }
 }
 
 struct BorgHistory<'a> {
@@ -146,11 +159,12 @@ impl ImportableHistory for BorgHistory<'_> {
     }
 
     async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError> {
-        let list: BorgList =
-            program::read_json(env, self.command(&["list", "--json", "--format", "{hostname}{comment}"])).await?;
+        let command = self.command(&["list", "--json", "--format", "{hostname}{comment}{command_line}"]);
+        let list: BorgList = program::read_json(env, command).await?;
         let convert = |archive: BorgArchive| -> Result<OldSnapshot, CliError> {
             let taken_at =
                 program::parse_time(&archive.start).or_else(|_| program::parse_time(&format!("{}Z", archive.start)))?;
+            let series = archive.series();
             Ok(OldSnapshot {
                 id: archive.id,
                 taken_at,
@@ -160,7 +174,7 @@ impl ImportableHistory for BorgHistory<'_> {
                 } else {
                     format!("{}: {}", archive.name, archive.comment)
                 },
-                series: without_dates(&archive.name, archive.start.parse().unwrap_or_default()),
+                series,
                 name: archive.name,
                 ..OldSnapshot::default()
             })
@@ -222,6 +236,17 @@ fn survey_archive(items: impl BufRead) -> io::Result<BorgArchiveSurvey> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_archive_of_the_working_directory_keeps_the_date_in_its_series() {
+        for (source, series) in [(".", "photos-2019"), ("./", "photos-2019"), ("/photos", "photos-*")] {
+            let listed = serde_json::json!({
+                "id": "1", "name": "photos-2019", "start": "2020-01-02T12:00:00.000000", "hostname": "desk",
+                "comment": "", "command_line": ["borg", "create", "::photos-2019", source],
+            });
+            assert_eq!(serde_json::from_value::<BorgArchive>(listed).unwrap().series(), series);
+        }
+    }
 
     #[test]
     fn sources_are_the_outermost_items() {
