@@ -185,6 +185,32 @@ async fn only_overwrite_always_compares_files_of_equal_size_and_mtime() {
 }
 
 #[tokio::test]
+async fn named_file_is_compared_whatever_is_selected_beside_it() {
+    let mut world = World::new();
+    for name in ["file", "folder/file"] {
+        world.files.write(format!("/src/{name}"), "stored");
+    }
+    world.backup(&["/src"]).await;
+    world.restore(Some("/src"), "/out").await.unwrap();
+
+    let by_path = RestoreSelection { paths: vec!["file".into(), "folder".into()], ..RestoreSelection::default() };
+    let by_pattern = RestoreSelection { include: vec!["/file".into(), "folder".into()], ..RestoreSelection::default() };
+    for selection in [by_path, by_pattern] {
+        for path in ["/out/file", "/out/folder/file"] {
+            let time = mtime(&world, path);
+            world.files.write(path, "rotten");
+            world.files.change(path, |metadata| metadata.mtime = time);
+        }
+        let mut job = world.restore_job(Some("/src"), "/out");
+        job.options.overwrite = OverwritePolicy::IfChanged;
+        job.options.selection = selection;
+        repo::restore(world.context.clone(), job, Arc::default()).await.unwrap();
+        assert_eq!(world.files.read("/out/file"), b"stored");
+        assert_eq!(world.files.read("/out/folder/file"), b"rotten");
+    }
+}
+
+#[tokio::test]
 async fn names_that_are_there_are_kept_if_asked() {
     let mut world = World::new();
     for name in ["old", "new", "gone", "linked-a", "linked-c"] {

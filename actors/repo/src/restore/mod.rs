@@ -66,7 +66,8 @@ pub enum OverwritePolicy {
     Never,
     /// Keeps an existing entry unless the snapshot's has a later mtime.
     IfNewer,
-    /// Assumes that files with the same length and mtime are unchanged, and treats the rest as `Always` does.
+    /// Assumes that files with the same length and mtime are unchanged, unless the restore names them one by one. It
+    /// treats the rest as `Always` does.
     IfChanged,
     /// Like `IfChanged`, but compares the content of every file.
     IfContentChanged,
@@ -94,7 +95,8 @@ impl OverwritePolicy {
         if !has_unexpected_links(existing, links) {
             return false;
         }
-        let may_stay = self == Self::IfContentChanged && wanted.flags & IMMUTABLE_FLAGS == 0 && has_attributes();
+        let spares_unchanged = matches!(self, Self::IfChanged | Self::IfContentChanged);
+        let may_stay = spares_unchanged && wanted.flags & IMMUTABLE_FLAGS == 0 && has_attributes();
         !may_stay
     }
 

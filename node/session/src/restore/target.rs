@@ -29,7 +29,7 @@ const COLLISIONS_NAMED_MAX: usize = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum OverwriteMode {
     /// Replace files that differ. A file with the same size and modification time counts as unchanged, unless
-    /// the restore names only single files.
+    /// the command names the file itself.
     IfChanged,
     /// Replace files that differ, comparing the content of every file.
     Always,
@@ -78,19 +78,6 @@ pub async fn original_directory<'a>(
     path: &'a Path,
 ) -> &'a Path {
     if is_file(reader, snapshot, path).await { path.parent().unwrap_or(path) } else { path }
-}
-
-/// Whether a restore names single files, and no directory.
-pub async fn names_only_files(reader: &mut dyn SnapshotReader, request: &RestoreRequest) -> bool {
-    let start = request.path.as_deref().unwrap_or(Path::new("/"));
-    let paths = &request.options.selection.paths;
-    for path in paths {
-        let absolute: PathBuf = start.join(path).components().collect();
-        if !is_file(reader, &request.snapshot, &absolute).await {
-            return false;
-        }
-    }
-    !paths.is_empty() || is_file(reader, &request.snapshot, start).await
 }
 
 /// Whether a snapshot has anything but a directory at this path.

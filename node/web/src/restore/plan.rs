@@ -67,14 +67,8 @@ impl PlannedRestore {
         let RestorePlacement { source, paths, target, destination, unwritable } =
             if in_place { place_over_original(item)? } else { place_in_new_folder(state, item).await? };
 
-        let (overwrite, mode) = if !in_place {
-            (OverwritePolicy::Refuse, None)
-        } else if includes_folder(item) {
-            (OverwritePolicy::IfChanged, Some("if-changed"))
-        } else {
-            // A few files are cheap to compare, which finds damage that has left their sizes and times unchanged.
-            (OverwritePolicy::IfContentChanged, Some("if-changed"))
-        };
+        let (overwrite, mode) =
+            if in_place { (OverwritePolicy::IfChanged, Some("if-changed")) } else { (OverwritePolicy::Refuse, None) };
         let command_for = |address: OsString, paths: &[PathBuf], mode: Option<&str>| {
             let mut command = page.client_command("restore").arg(address).arg(&target);
             for path in paths {
@@ -120,14 +114,6 @@ fn other_job_notices(parts: &FolderState, path: &Path) -> Vec<CautionNotice> {
     wordings.extend(parts.left_out.iter().map(other_jobs::lacking_warning));
     wordings.extend(parts.parts.iter().map(other_jobs::supplied_note));
     wordings.into_iter().map(|wording| display::caution_notice(wording, Some(path))).collect()
-}
-
-fn includes_folder(item: &SnapshotItem) -> bool {
-    if item.picked.is_empty() {
-        display::is_folder(&item.entry)
-    } else {
-        item.picked.iter().any(|(_, entry)| display::is_folder(entry))
-    }
 }
 
 /// The folder that holds the originals.

@@ -115,6 +115,13 @@ impl RestoreSelector {
         (verdict, pattern_verdict == SelectionVerdict::Selected)
     }
 
+    /// Whether a path or an include pattern names a selected file itself, and not only a directory above it.
+    pub fn names_file(&self, path: &Path) -> bool {
+        let is_dir = false;
+        let is_listed = self.paths.iter().any(|selected| selected.components().eq(path.components()));
+        is_listed || self.last_matching_pattern(&self.include, path, is_dir).is_some()
+    }
+
     /// Whether the selected subtrees contain a directory, whatever the patterns select in it.
     pub fn is_within_paths(&self, directory: &Path) -> bool {
         self.path_verdict(directory, true) == SelectionVerdict::Selected

@@ -164,7 +164,9 @@ impl TargetSurvey {
             existing.len == part.file_len && existing.mtime == wanted.mtime && wanted.flags & IMMUTABLE_FLAGS == 0;
         // A foreign file, or one with unexpected hard links, is replaced rather than modified.
         let is_unsafe_in_place = destination::is_unsafe_in_place(&existing, wanted, part.link_count);
-        if self.overwrite == OverwritePolicy::IfChanged
+        // Whoever names a file may do so because of damage that has left its size and time unchanged.
+        let trusts_metadata = self.overwrite == OverwritePolicy::IfChanged && !part.is_named;
+        if trusts_metadata
             && seems_same
             && (!is_unsafe_in_place || destination.has_attributes(&self.rights, &existing, wanted)?)
         {

@@ -76,13 +76,7 @@ pub(super) async fn restore(
         limits: args.download.limits(),
     };
 
-    let mut requests = resolved.state.split_request(request);
-    for request in &mut requests {
-        // A few files are cheap to compare, which finds damage that has left their sizes and times unchanged.
-        if request.options.overwrite == OverwritePolicy::IfChanged && target::names_only_files(reader, request).await {
-            request.options.overwrite = OverwritePolicy::IfContentChanged;
-        }
-    }
+    let requests = resolved.state.split_request(request);
     let deletion = if args.delete { Some(RestoreDeletion::plan(reader, &requests[0], output).await?) } else { None };
     let resume = resume_advice(args, &resolved);
     let done = run_restore(session, reader, args, requests, &resume, output).await;
