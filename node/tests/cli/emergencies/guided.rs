@@ -162,7 +162,10 @@ fn recovery_after_ransomware_is_stopped_at_each_question_and_stage_and_continues
 
     // One file is edited before the next run, and another was cut while it was written.
     spare.sh("echo Edited >/home/bob/school/2.txt; cd /home/ada/letters; truncate -s 4096 scan; chmod 1600 scan");
-    run().kill_at("Restoring /");
+    // The machine's clock is ahead of its file times, by which the edit would be older than the first run.
+    spare.sh(r#"sed -i 's/"began":[0-9]*/"began":1/' /var/lib/nuthatch/recovery"#);
+    let preview = run().kill_at("Restoring /");
+    assert!(preview.contains("edited here (/home/bob/school/2.txt)"), "{preview}");
     run().interrupt_at(START);
     run().kill_at(START);
     let (code, said) = Run::start(&home, "exec nuthatch recover --at yesterday").end();
