@@ -7,8 +7,8 @@ use control::damage::Rescue;
 use env::Clock;
 use protocol::names::ObjectKey;
 use repo::{
-    CancellationToken, RepoContext, RepoError, RepoErrorKind, RepoObjects, RestoreOutcome, RestoreRun, RunProgress,
-    SnapshotView, SpaceNeeds, SpacePrecision,
+    CancellationToken, OverwritePolicy, RepoContext, RepoError, RepoErrorKind, RepoObjects, RestoreOutcome, RestoreRun,
+    RunProgress, SnapshotView, SpaceNeeds, SpacePrecision,
 };
 
 use super::{RestoreRequest, SnapshotReader, running::RestorePublisher};
@@ -25,9 +25,14 @@ pub(crate) struct PreparedRestore {
 impl PreparedRestore {
     pub async fn new<R: SnapshotReader + ?Sized>(
         reader: &mut R,
-        request: RestoreRequest,
+        mut request: RestoreRequest,
         cancel: CancellationToken,
     ) -> Result<Self, RepoError> {
+        // Ransomware can keep the size and the time of a file that it encrypts.
+        if request.options.overwrite == OverwritePolicy::IfChanged && request.snapshot.is_held_for_loss() {
+            request.options.overwrite = OverwritePolicy::IfContentChanged;
+        }
+
         let mut context = reader.context_to_read(&request.snapshot).await?;
         if let Some(limit) = request.limits.download {
             limit.apply(&mut context, reader.policy());

@@ -67,6 +67,15 @@ fn last_good_state_has_the_files_of_every_job() {
     assert_eq!(kinds(&by_id), ["part_in_other_job"]);
     follow(&fleet, by_id["cautions"][0]["message"].as_str().unwrap(), "all");
     assert_good("all");
+
+    // The attacker has kept the size and the time of a file.
+    let disguised = restored_path(&fleet.path("source/shop/today"), &fleet.path("all"));
+    let modified = fs::metadata(&disguised).unwrap().modified().unwrap();
+    fs::write(&disguised, "X").unwrap();
+    fs::File::options().write(true).open(&disguised).unwrap().set_modified(modified).unwrap();
+    restore(&["latest", &fleet.file("all"), "--at", "last-good", "--overwrite", "if-changed"]).well();
+    assert_good("all");
+
     let storage = ["--from-storage", &fleet.file("storage"), "--at", "last-good"];
     restore(&[&["latest", &fleet.file("blind")], &storage[..]].concat()).fails(2, "usage", &["only the orchestrators"]);
 
