@@ -8,7 +8,10 @@ use std::{
 
 use control::snapshots::{SnapshotAddress, SnapshotCaution};
 use node_formats::archive::{ArchiveFormat, SnapshotExport};
-use node_host::{human, text::safe_path};
+use node_host::{
+    human,
+    text::{escape_controls, safe_path},
+};
 use node_session::{
     error::{CliError, CommandExit},
     options::paths,
@@ -28,6 +31,8 @@ use serde::Serialize;
 
 /// The longest file that is shown on a terminal. It is read whole, to check that it is text.
 const TERMINAL_BYTES_MAX: u64 = 4 << 20;
+/// The most warnings about attributes that the backup has lost. Older snapshots have one problem for each such file.
+const ATTRIBUTE_WARNINGS_MAX: usize = 3;
 const REDIRECT_HINT: &str = "Redirect the output to a file or a program, or use --target FILE.";
 
 /// Write a file, or a directory as tar or zip, to standard output.
@@ -125,6 +130,8 @@ async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -
     }
 
     let summary = export.summary();
+    let attribute_problems = summary.never_saved.listed.iter().filter(|problem| problem.is_about_attributes());
+    let never_saved = summary.never_saved.count.saturating_sub(attribute_problems.clone().count() as u64);
     if let Some(target) = &args.target {
         let report = DumpReport {
             snapshot: record.id.to_string(),
@@ -135,7 +142,7 @@ async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -
             bytes: summary.bytes,
             skipped: summary.skipped.count + summary.sockets,
             problems: FileError::list(&summary.skipped.listed),
-            never_saved: summary.never_saved.count,
+            never_saved,
         };
         output.result(report, || {
             format!(
@@ -149,7 +156,11 @@ async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -
     if summary.withheld.count > 0 {
         session.cautions.show(&SnapshotCaution::Withheld);
     }
-    run_result::note_never_saved(summary.never_saved.count, output);
+    run_result::note_never_saved(never_saved, output);
+    for problem in attribute_problems.take(ATTRIBUTE_WARNINGS_MAX) {
+        let reason = escape_controls(&problem.reason);
+        output.note(&format!("Warning: {} is in the snapshot, but {reason}.", safe_path(&problem.path)));
+    }
     if summary.sockets > 0 {
         output.note(&format!(
             "Note: {} left out; archives cannot hold sockets.",

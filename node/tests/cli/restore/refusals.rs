@@ -118,6 +118,10 @@ fn refused_attribute_costs_no_content_and_is_reported_once() {
         let out = format!("from-{view}");
         let restored = fleet.client("a", &["restore", &format!("latest:{source}"), &fleet.file(&out)]).well();
         assert_eq!(restored["never_saved"], 0, "{view}");
+        if view == "acl-EIO" {
+            let dumped = command(&["dump", &format!("latest:{source}"), "--target", &fleet.file("dump.tar")]);
+            assert!(dumped.stderr.contains(BROKEN) && !dumped.stderr.contains("may be missing"), "{dumped:?}");
+        }
         assert_contents(&fleet, &out);
         let file = format!("{out}/file2");
         assert_eq!(has_acl(&fleet, &file), !view.starts_with("acl"), "{view}");
