@@ -24,8 +24,8 @@ const REASON_CHARS_MAX: usize = 200;
 /// Hold back the alerts about one client for a time.
 ///
 /// The client still backs up when it can, and `client list` still shows its health. An issue that remains when the
-/// silence ends is sent then. Alerts about its stored snapshots (damaged, unfounded, forgotten and copied) are never
-/// held back.
+/// silence ends is sent then. Alerts about its stored snapshots (damaged, unfounded, forgotten, held and copied) are
+/// never held back.
 ///
 /// Only admins may silence alerts. A new silence replaces an earlier one.
 #[derive(Debug, clap::Args)]
