@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use control::ledger::StrayCommits;
+use control::ledger::{DroppedCommits, StrayCommits};
 use protocol::{
     failure::Failure,
     format::commit::CommitObject,
@@ -23,9 +23,11 @@ use crate::{
 /// Finds the stray commits. A run may give up all but the unknown ones.
 pub async fn find(context: &Context, store: &DomainStore) -> Result<StrayCommits, Failure> {
     crate::rollback::rule_out(context, &store.repository).await?;
-    let listed = with_retries(&store.env, || list_unmatched(context, store)).await?;
+    let unconfirmed = context.log.ledger().read().unconfirmed_dropped_commits(&store.repository, &store.domain);
+    let listed = with_retries(&store.env, || list_unmatched(context, store, &unconfirmed)).await?;
     context.log.catch_up().await?;
     let mut strays = context.log.ledger().read().stray_commits(&store.repository, &store.domain, &listed);
+    strays.unknown.extend(listed.iter().filter(|key| unconfirmed.contains(key)));
     for key in std::mem::take(&mut strays.interrupted) {
         if may_be_lost_snapshot(context, store, key).await? {
             strays.unknown.push(key)
@@ -43,11 +45,17 @@ pub async fn find(context: &Context, store: &DomainStore) -> Result<StrayCommits
 }
 
 /// Lists the commits of all domains, and keeps only those that the ledger does not explain yet.
-async fn list_unmatched(context: &Context, store: &DomainStore) -> Result<Vec<ObjectKey>, Failure> {
+async fn list_unmatched(
+    context: &Context,
+    store: &DomainStore,
+    unconfirmed: &DroppedCommits,
+) -> Result<Vec<ObjectKey>, Failure> {
     let mut unmatched = BTreeSet::new();
     let mut visit = |path: &str, _: u64| {
         let Ok(key) = path.parse::<ObjectKey>() else { return };
-        if context.log.ledger().read().may_be_stray(&store.repository, &store.domain, &key) {
+        if unconfirmed.contains(&key)
+            || context.log.ledger().read().may_be_stray(&store.repository, &store.domain, &key)
+        {
             unmatched.insert(key);
         }
     };

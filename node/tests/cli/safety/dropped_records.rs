@@ -78,7 +78,7 @@ fn an_old_cluster_drops_nothing_until_the_first_prune_after_its_upgrade() {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_disk_that_is_added_after_a_drop_names_the_backups_that_no_prune_has_recorded() {
+fn a_disk_that_is_added_after_a_drop_stops_prunes_for_backups_that_no_prune_has_recorded() {
     let mut site = Site::with_purged_snapshots(None, None);
     site.pass_month();
     assert_ne!(site.admin("storage prune --now").well()["records_dropped"], 0);
@@ -109,8 +109,13 @@ fn a_disk_that_is_added_after_a_drop_names_the_backups_that_no_prune_has_recorde
     delete("storage", dropped);
     delete("storage", "/pruned/");
     delete("usb", "/pruned/");
-    let notes = first_round();
+    let notes = site.admin(&add).well()["notes"].to_string();
     assert!(notes.contains("1 backup that the cluster does not list") && notes.contains(&dropped[..8]), "{notes}");
+
+    let refused = site.admin("storage prune --now");
+    assert!(refused.code != 0 && refused.stdout.contains("--ignore-unknown"), "{}", refused.stdout);
+    site.admin("storage prune --now --ignore-unknown").well();
+    site.admin("storage prune --now").well();
 }
 
 impl Site {

@@ -70,8 +70,28 @@ impl Ledger {
 
     /// The commits of a repository whose records have been dropped so far.
     pub fn dropped_commits(&self, repository: &RepositoryId) -> DroppedCommits {
+        self.dropped_commits_of(repository, self.clients.keys())
+    }
+
+    /// The dropped commits of a domain that a prune must look up in the prune records. There are none unless a copy has
+    /// returned unlisted backups: a disk that was added after a drop can have some that a floor covers.
+    pub fn unconfirmed_dropped_commits(&self, repository: &RepositoryId, domain: &DomainId) -> DroppedCommits {
+        let has_returned_backups =
+            self.locations.iter().any(|((owner, _), state)| owner == repository && state.returned_backups().is_some());
+        if !has_returned_backups {
+            return DroppedCommits::default();
+        }
+        let members = self.clients.iter().filter(|(_, state)| state.enrollment.domain == *domain);
+        self.dropped_commits_of(repository, members.map(|(client, _)| client))
+    }
+
+    fn dropped_commits_of<'a>(
+        &self,
+        repository: &RepositoryId,
+        clients: impl Iterator<Item = &'a ClientId>,
+    ) -> DroppedCommits {
         let mut dropped = DroppedCommits::default();
-        for client in self.clients.keys() {
+        for client in clients {
             let Some(floor) = self.floor(client, repository) else { continue };
             dropped.floors.insert(*client, floor);
             let commits = self.history_in(client, repository).map(|snapshot| snapshot.commit.object);
