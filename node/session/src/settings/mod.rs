@@ -367,8 +367,9 @@ pub fn is_host(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    const EXAMPLES: [(&str, &str, RoleName); 4] = [
+    const EXAMPLES: [(&str, &str, RoleName); 5] = [
         ("orchestrator", include_str!("../../../../deploy/examples/orchestrator.toml"), RoleName::Orchestrator),
+        ("role", include_str!("../../../../deploy/examples/orchestrator-role.toml"), RoleName::Orchestrator),
         ("client", include_str!("../../../../deploy/examples/client.toml"), RoleName::Client),
         ("storage", include_str!("../../../../deploy/examples/storage.toml"), RoleName::Storage),
         ("storage-tls", include_str!("../../../../deploy/examples/storage-tls.toml"), RoleName::Storage),
