@@ -4,13 +4,12 @@ The household knows one password and the text of one sheet. Its server has folde
 three jobs, and `laptop` declines the recovery key. A fire leaves only that laptop and the older of two USB disks. One
 command on each new machine then brings everything back.
 
-Usage, as root: python3 .ci/household PACKAGE [PROGRAM]
-With the PROGRAM of an earlier release, the household runs that until the fire.
+Usage, as root: python3 .ci/household PACKAGE [EARLIER_PACKAGE]
+With the package of an earlier release, the household begins with that, and upgrades to PACKAGE before the fire.
 It needs systemd-container, libnss-systemd, sudo, iproute2, procps and chromium. Everything runs in private namespaces
 that reach no real network. After a failure, the machines' files and journals stay in the directory that it names.
 """
 
-import json
 import os
 import re
 import shutil
@@ -19,7 +18,8 @@ import tempfile
 from pathlib import Path
 
 from browser import Browser
-from machines import Failure, House, Machine, Terminal, run, wait_for
+from machines import Failure, House, Machine, Terminal, require, run, wait_for
+from upgrade import Upgrade
 
 PASSWORD = "one password for the page"
 SERVER = "192.0.2.1"
@@ -33,11 +33,7 @@ DESK_POLICIES = [
     "--job videos sources=/home/bob/videos",
 ]
 DESK_FILES = ["ada/work/report.txt", "bob/school/essay.txt", "bob/videos/holiday.mp4"]
-
-
-def require(holds: object, what: str) -> None:
-    if not holds:
-        raise Failure(what)
+WITHHELD_PAGES = {"/storage/sheet": "not allowed", "/fleet/desk/kit": "not allowed", "/restore/confirm": "no such page"}
 
 
 def list_files(machine: Machine, folders: str) -> list[str]:
@@ -75,7 +71,8 @@ class Household:
         self.page = ""
 
     def run(self) -> None:
-        remembers_server = not self.house.earlier_program
+        upgrade = Upgrade(self.house.package) if self.house.earlier_package else None
+        remembers_server = "0.7.0" not in self.server.check("nuthatch --version")
         sheet = self.set_up()
         self.sign_in()
         require(REMINDER not in self.browser.text(), "the page asks for a sheet that is confirmed")
@@ -86,6 +83,8 @@ class Household:
         self.work(desk)
         require(self.download_the_photo(0) == "a cat\n", "the downloaded file differs")
         self.add_the_copies()
+        if upgrade:
+            self.upgrade(upgrade, [laptop, desk, attic])
         files = {machine.name: list_files(machine, "/home") for machine in [desk, attic]}
         files_of_server = list_files(self.server, "/srv/*")
         self.take_a_disk_away()
@@ -102,13 +101,19 @@ class Household:
             machine = Machine(self.house, f"new-{name}", address, (self.away_disk,), users)
             self.replace(name, machine, sheet)
             require(list_files(machine, "/home") == files[name], f"the files of {name} differ")
+            if upgrade:
+                upgrade.restore_diaries(name, machine)
+        if upgrade:
+            upgrade.restore_diaries("server", self.server)
+            upgrade.restore_diaries("laptop", laptop)
         for survivor in [laptop, self.server]:
             survivor.check("nuthatch backup --wait")
-        require(json.loads(self.server.check("nuthatch setup --json"))["pruning"], "pruning is off")
+        require(self.server.query("setup")["pruning"], "pruning is off")
         self.restore_the_photos_from_the_copy(machine, sheet)
 
-        self.house.burn()
-        self.interrupt_a_setup()
+        if not upgrade:
+            self.house.burn()
+            self.interrupt_a_setup()
 
     def begin_setup(self, server: Machine, disk: str, folders: str = "/srv/photos") -> tuple[Terminal, Sheet]:
         setup = server.type("sudo nuthatch setup --source /home")
@@ -203,7 +208,7 @@ class Household:
 
     def wait_for_backups(self, count: int) -> None:
         def are_protected() -> bool:
-            clients = json.loads(self.server.check("nuthatch client list --json"))["clients"]
+            clients = self.server.query("client list")["clients"]
             return sum(client["protected"] for client in clients) == count
 
         wait_for(f"the first backups of {count} machines", are_protected)
@@ -268,6 +273,32 @@ class Household:
         self.server.type(confirm.replace("CODE", later.split()[-1])).succeed()
         wait_for("the end of both reminders", lambda: self.is_reminded() == (False, False))
 
+    def upgrade(self, upgrade: Upgrade, clients: list[Machine]) -> None:
+        powers = self.powers_of_the_page()
+        upgrade.run(self.server, clients)
+        self.server.check("nuthatch web sessions --revoke-all")
+        self.sign_in()
+        require(self.is_reminded() == (False, False), "the upgrade asks for a new sheet")
+        later_powers = self.powers_of_the_page()
+        require(later_powers == powers, f"the page's powers were {powers}, and are now {later_powers}")
+
+    def powers_of_the_page(self) -> list[object]:
+        """Returns its keys, roles, folders, settings and sandbox, and checks what it withholds while it is unlocked."""
+        for name, is_granted in [("cat.jpg", True), ("will.txt", False)]:
+            self.open_machine("server")
+            self.follow_unlocked("a#restore")
+            self.browser.submit("input[name=pattern]", name.split(".")[0])
+            require((name in self.browser.text("main")) == is_granted, f"the search for {name} ignores the grant")
+        for path, refusal in WITHHELD_PAGES.items():
+            self.browser.open(self.page + path)
+            require(refusal in self.browser.text(), f"the page offers {path}")
+
+        fields = {"admin list": "admins", "person list": "people", "web files": "folders"}
+        records = [self.server.query(command)[field] for command, field in fields.items()]
+        files = self.server.check("cd /var/lib/nuthatch-web; sha256sum admin.json unlock.json web.toml household")
+        sandbox = self.server.check("systemctl cat nuthatch-web | grep -v '^#'")
+        return [*records, files, sandbox]
+
     def take_a_disk_away(self) -> None:
         """That disk then lacks a folder of the server, with its policy and its grant."""
         self.server.type("sudo nuthatch storage copy run usb-away").succeed()
@@ -305,7 +336,7 @@ class Household:
         setup.answer("Put these folders back", "y")
         require(not re.search(r"[`:] ?nuthatch (?!alert add --help)", setup.succeed()), "a command lacks sudo")
         self.server.check("systemctl --quiet is-active nuthatch-client")
-        granted = json.loads(self.server.check("nuthatch web files --json"))["folders"]
+        granted = self.server.query("web files")["folders"]
         require(granted == ["/srv/photos"], f"the page may restore {granted}")
 
     def restore_the_photos_from_the_copy(self, machine: Machine, sheet: Sheet) -> None:
@@ -333,8 +364,8 @@ def main() -> None:
     os.umask(0o022)
     # The containers keep their locks there, and another run must not see them.
     run("mount", "-t", "tmpfs", "run", "/run")
-    earlier_program = Path(sys.argv[2]).resolve() if len(sys.argv) == 3 else None
-    house = House(Path(os.environ["NUTHATCH_HOUSEHOLD_DIR"]), Path(sys.argv[1]), earlier_program)
+    earlier_package = Path(sys.argv[2]) if len(sys.argv) == 3 else None
+    house = House(Path(os.environ["NUTHATCH_HOUSEHOLD_DIR"]), Path(sys.argv[1]), earlier_package)
     try:
         Household(house).run()
     except Failure as failure:

@@ -1,5 +1,6 @@
-"""Containers that boot systemd with the package's files, on one bridge without a way out."""
+"""Containers that boot systemd and install the package with dpkg, on one bridge without a way out."""
 
+import json
 import os
 import pty
 import re
@@ -10,7 +11,7 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 TIMEOUT_SECS = 300
 PATH = "/usr/sbin:/usr/bin"
@@ -29,6 +30,11 @@ class Failure(Exception):
     """Something did not go as the manual says."""
 
 
+def require(holds: object, what: str) -> None:
+    if not holds:
+        raise Failure(what)
+
+
 def run(*words: str | Path) -> None:
     """Runs a command of the test itself, outside the machines."""
     subprocess.run(words, check=True)
@@ -44,18 +50,14 @@ def wait_for(what: str, find: Callable[[], Found | None]) -> Found:
 
 
 class House:
-    """The network, the programs and the disks that the machines share."""
+    """The network, the packages and the disks that the machines share."""
 
-    def __init__(self, directory: Path, package: Path, earlier_program: Path | None) -> None:
+    def __init__(self, directory: Path, package: Path, earlier_package: Path | None) -> None:
         self.directory = directory
-        # Machines that are installed while this is set get it in place of the package's program.
-        self.earlier_program = earlier_program
-        self.package = directory / "package"
-        self.usr = directory / "usr"
+        self.package = package
+        # New machines install this one while it is set.
+        self.earlier_package = earlier_package
         self.machines: list[Machine] = []
-        run("dpkg-deb", "--extract", package, self.package)
-        self.usr.mkdir()
-        run("mount", "-t", "overlay", "-o", f"ro,lowerdir={self.package}/usr:/usr", "usr", self.usr)
         run("ip", "link", "set", "lo", "up")
         run("ip", "link", "add", "lan", "up", "type", "bridge")
         run("ip", "address", "add", "192.0.2.254/24", "dev", "lan")
@@ -67,7 +69,7 @@ class House:
         return path
 
     def burn(self, survivor: "Machine | None" = None) -> None:
-        self.earlier_program = None
+        self.earlier_package = None
         for machine in self.machines:
             if machine is not survivor:
                 machine.destroy()
@@ -83,7 +85,9 @@ class Machine:
         self._user_ids = {user: number for number, user in enumerate(users, FIRST_USER_ID)}
         label = f"m{len(house.machines)}"
         self.root = house.directory / f"{label}-{name}"
-        self._install(house.package)
+        self._create_root()
+        own_usr = self.root.with_suffix(".usr")
+        own_usr.mkdir()
         # Each systemd takes the control group that it finds itself in for its own.
         hierarchies = [Path("/sys/fs/cgroup", below) for below in ["", "unified", "systemd"]]
         self._groups = [path / f"{house.directory.name}-{label}" for path in hierarchies if is_hierarchy(path)]
@@ -91,10 +95,8 @@ class Machine:
             group.mkdir()
         join = "".join(f"echo $$ >{group}/cgroup.procs; " for group in self._groups)
         options = f"--quiet --boot --machine={label} --hostname={name} --register=no --keep-unit --private-network"
-        options += f" --link-journal=no --console=passive --timezone=off --bind-ro={house.usr}:/usr"
+        options += f" --link-journal=no --console=passive --timezone=off --overlay=/usr:{own_usr}:/usr"
         options += "".join(f" --bind={disk}:/mnt/{disk.name}" for disk in disks)
-        if house.earlier_program:
-            options += f" --bind-ro={house.earlier_program}:/usr/bin/nuthatch"
         boot = f"{join}exec systemd-nspawn {options} --directory={self.root} -- --unit=basic.target"
         with self.root.with_suffix(".log").open("w") as log:
             self._container = subprocess.Popen(["sh", "-ec", boot], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
@@ -107,9 +109,15 @@ class Machine:
         run("ip", "link", "add", label, "type", "veth", "peer", "name", "eth", "netns", self._init)
         run("ip", "link", "set", label, "master", "lan", "up")
         self.check(f"ip link set eth up; ip address add {address}/24 dev eth")
+        self.install(house.earlier_package or house.package)
 
-    def _install(self, package: Path) -> None:
-        shutil.copytree(package / "etc", self.root / "etc")
+    def install(self, package: Path) -> None:
+        """Installs or upgrades as a script would, so a question of dpkg is a failure."""
+        shutil.copy(package, self.root / "nuthatch.deb")
+        # The dependencies are in the host's /usr, of which this dpkg has no record.
+        self.check("dpkg --install --force-depends /nuthatch.deb; rm /nuthatch.deb")
+
+    def _create_root(self) -> None:
         for path in ["usr", "etc/pam.d", "root", "srv", "var/lib", "var/log/journal"]:
             (self.root / path).mkdir(parents=True)
         for path in ["bin", "sbin", "lib", "lib64"]:
@@ -153,6 +161,10 @@ class Machine:
         if done.returncode != 0:
             raise Failure(f"{self.name}$ {script}\nexited with {done.returncode}:\n{done.stdout}{done.stderr}")
         return done.stdout
+
+    def query(self, command: str) -> Any:
+        """Runs a command of the program that must succeed, and returns its JSON."""
+        return json.loads(self.check(f"nuthatch {command} --json"))
 
     def type(self, line: str) -> "Terminal":
         """The user types a command."""
