@@ -15,7 +15,8 @@ from typing import Any
 
 import fusepy  # type: ignore[import-not-found, unused-ignore]
 
-GET_FLAGS = 0x80086601
+# The bytes that FS_IOC_GETFLAGS and FS_IOC_FSGETXATTR return. The kernel calls the second before it sets flags.
+RESULT_BYTES = {0x80086601: 4, 0x801C581F: 28}
 SET_FLAGS = 0x40086602
 STAT_FIELDS = ("st_mode", "st_nlink", "st_size", "st_uid", "st_gid", "st_atime", "st_mtime", "st_ctime")
 
@@ -34,8 +35,8 @@ def stat(path: str, _handle: int | None = None) -> dict[str, int]:
 
 
 def ioctl(_path: str, command: int, _argument: int, _handle: int, _flags: int, data: int) -> int:
-    if command == GET_FLAGS:
-        ctypes.c_uint32.from_address(data).value = 0
+    if command in RESULT_BYTES:
+        ctypes.memset(data, 0, RESULT_BYTES[command])
     return 0
 
 
