@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control::{copies::LocationListing, ledger::DroppedCommits};
+use control::copies::LocationListing;
 use protocol::{
     failure::Failure,
     ids::SnapshotId,
@@ -21,17 +21,22 @@ impl LocationTask {
     pub(super) fn unlisted_commits(&self, objects: &LocationListing) -> Vec<ObjectKey> {
         let repository = self.repository();
         let domains = self.stored_domains();
-        // Records are dropped only after a round of every copy, so only a copy that was added since can have an unknown
-        // commit below a floor. Other rounds leave these commits out, because a refill returns all of them.
-        let is_first_round = self.location_state().is_ok_and(|state| state.round.is_none());
         let ledger = self.context.log.ledger().read();
-        let dropped = if is_first_round { ledger.dropped_commits(&repository) } else { DroppedCommits::default() };
+        let dropped = ledger.dropped_commits(&repository);
         let is_unlisted = |key: &ObjectKey| {
-            dropped.contains(key)
+            dropped.may_hide(key)
                 || ledger.is_forgotten_by_rebuild(&repository, key)
                 || domains.iter().any(|domain| ledger.may_be_stray(&repository, domain, key))
         };
         objects.iter().filter_map(|(object, _)| object.key()).filter(is_unlisted).collect()
+    }
+
+    /// Records the backups among these objects that a floor hides. Once the primary has them, nothing else would notice
+    /// them, so this must precede their transfer.
+    pub(super) async fn record_hidden(&self, objects: &LocationListing) -> Result<(), Failure> {
+        let dropped = self.context.log.ledger().read().dropped_commits(&self.repository());
+        let keys = objects.iter().filter_map(|(object, _)| object.key());
+        self.record_returned(keys.filter(|key| dropped.may_hide(key)).collect()).await
     }
 
     /// Records those of these commits that are neither of an interrupted backup nor of a purged snapshot.
@@ -42,7 +47,7 @@ impl LocationTask {
         let repository = self.repository();
         let id = |key: &ObjectKey| SnapshotId(key.name.hash.0);
         let dropped = self.context.log.ledger().read().dropped_commits(&repository);
-        let mut ids: BTreeSet<SnapshotId> = commits.iter().filter(|key| dropped.contains(key)).map(id).collect();
+        let mut ids: BTreeSet<SnapshotId> = commits.iter().filter(|key| dropped.may_hide(key)).map(id).collect();
         for domain in self.stored_domains() {
             let ledger = self.context.log.ledger().read();
             ids.extend(ledger.stray_commits(&repository, &domain, &commits).unknown.iter().map(id));

@@ -35,7 +35,9 @@ impl LocationTask {
         // have held back the prune records too, and the copy's own records must decide.
         let trusts_floors = memory.last_round.as_ref().is_some_and(|round| round.has_sent_all);
         let dropped = self.context.log.ledger().read().dropped_commits(&self.repository());
-        let is_omitted = |object: CopiedObject| trusts_floors && object.key().is_some_and(|key| dropped.contains(&key));
+        let has_returned_backups = self.context.log.ledger().read().has_returned_backups(&self.repository());
+        let is_purged = |key| dropped.contains(&key) && !(has_returned_backups && dropped.may_hide(&key));
+        let is_omitted = |object: CopiedObject| trusts_floors && object.key().is_some_and(is_purged);
         let data = [DATA_DIRECTORY.to_owned()];
         let (primary, copy) = tokio::try_join!(self.primary.list(&data), self.target.list_all(is_omitted))?;
         let prunable = copy.objects.iter().filter(|(object, _)| object.prunable_domain().is_some());

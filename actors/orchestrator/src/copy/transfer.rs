@@ -40,6 +40,9 @@ impl LocationTask {
             if stage.is_empty() {
                 continue;
             }
+            if target.is_primary {
+                Box::pin(self.record_hidden(&stage)).await?;
+            }
             let send = |object, len| self.send_object((source, target), generation, object, len);
             let skipped = concurrent::filter_objects(&stage, target.bytes_in_flight(), send).await?;
             stage.remove(|object| skipped.contains(object));

@@ -23,11 +23,11 @@ use crate::{
 /// Finds the stray commits. A run may give up all but the unknown ones.
 pub async fn find(context: &Context, store: &DomainStore) -> Result<StrayCommits, Failure> {
     crate::rollback::rule_out(context, &store.repository).await?;
-    let unconfirmed = context.log.ledger().read().unconfirmed_dropped_commits(&store.repository, &store.domain);
-    let listed = with_retries(&store.env, || list_unmatched(context, store, &unconfirmed)).await?;
+    let dropped = dropped_commits_to_check(context, store);
+    let listed = with_retries(&store.env, || list_unmatched(context, store, &dropped)).await?;
     context.log.catch_up().await?;
     let mut strays = context.log.ledger().read().stray_commits(&store.repository, &store.domain, &listed);
-    strays.unknown.extend(listed.iter().filter(|key| unconfirmed.contains(key)));
+    strays.unknown.extend(listed.iter().filter(|key| dropped.may_hide(key)));
     for key in std::mem::take(&mut strays.interrupted) {
         if may_be_lost_snapshot(context, store, key).await? {
             strays.unknown.push(key)
@@ -44,18 +44,28 @@ pub async fn find(context: &Context, store: &DomainStore) -> Result<StrayCommits
     Ok(strays)
 }
 
+/// There can be millions, so they are looked up in the prune records only after a copy has given a reason.
+fn dropped_commits_to_check(context: &Context, store: &DomainStore) -> DroppedCommits {
+    let ledger = context.log.ledger().read();
+    if ledger.has_returned_backups(&store.repository) {
+        ledger.dropped_commits(&store.repository)
+    } else {
+        DroppedCommits::default()
+    }
+}
+
 /// Lists the commits of all domains, and keeps only those that the ledger does not explain yet.
 async fn list_unmatched(
     context: &Context,
     store: &DomainStore,
-    unconfirmed: &DroppedCommits,
+    dropped: &DroppedCommits,
 ) -> Result<Vec<ObjectKey>, Failure> {
     let mut unmatched = BTreeSet::new();
     let mut visit = |path: &str, _: u64| {
         let Ok(key) = path.parse::<ObjectKey>() else { return };
-        if unconfirmed.contains(&key)
-            || context.log.ledger().read().may_be_stray(&store.repository, &store.domain, &key)
-        {
+        let ledger = context.log.ledger().read();
+        let is_hidden = dropped.may_hide(&key) && !ledger.is_foreign_commit(&store.domain, &key);
+        if is_hidden || ledger.may_be_stray(&store.repository, &store.domain, &key) {
             unmatched.insert(key);
         }
     };

@@ -17,7 +17,7 @@ use crate::{
         agent::eventually,
         fleet::{Done, FAKETIME, Fleet, Node, nuthatch, put, run},
         host::split_line,
-        trees::{assert_same_content, copy_tree, files_below, put_noise, restored_path},
+        trees::{assert_same_content, copy_tree, put_noise, restored_path},
     },
 };
 
@@ -77,43 +77,43 @@ fn an_old_cluster_drops_nothing_until_the_first_prune_after_its_upgrade() {
 }
 
 #[test]
-#[ignore = "needs libfaketime"]
-fn a_disk_that_is_added_after_a_drop_stops_prunes_for_backups_that_no_prune_has_recorded() {
+#[ignore = "takes minutes"]
+fn a_newer_disk_that_is_added_after_a_drop_keeps_its_backup_until_that_is_given_up() {
     let mut site = Site::with_purged_snapshots(None, None);
-    site.pass_month();
-    assert_ne!(site.admin("storage prune --now").well()["records_dropped"], 0);
+    let shared = site.fleet.path("source/shared");
+    put_noise(&shared, "only in a purged snapshot and in the newer one", 500_000);
+    site.back_up();
+    site.fleet.storage.kill();
+    copy_tree(&site.fleet.path("storage"), &site.fleet.path("older"));
+    site.restart_storage();
+
+    site.back_up();
+    let newer = site.kept.pop().unwrap();
     fs::create_dir(site.fleet.path("usb")).unwrap();
     let usb = site.fleet.file("usb");
     let add = format!("storage copy add usb --dir {usb} --any-dir --no-service --address 127.0.0.1 --port 0");
-    let first_round = || {
-        let notes = site.admin(&add).well()["notes"].to_string();
-        site.admin("storage copy remove usb --yes").well();
-        notes
-    };
-    let delete = |location: &str, part: &str| {
-        let mut files = files_below(&site.fleet.path(location));
-        files.retain(|file| file.to_string_lossy().contains(part));
-        assert!(!files.is_empty(), "{location} has no {part}");
-        for file in files {
-            fs::remove_file(file).unwrap();
-        }
-    };
-    let dropped = &site.purged[3];
-    first_round();
+    site.admin(&add).well();
+    site.rebuild_from("older");
 
-    delete("storage", dropped);
-    let notes = first_round();
-    assert!(!notes.contains("does not list"), "the snapshot was purged: {notes}");
+    fs::remove_file(shared).unwrap();
+    for _ in 0..PURGED {
+        site.back_up();
+    }
+    site.purged.extend(site.kept.drain(..site.kept.len() - 1));
+    site.admin(&format!("snapshot forget --client a {} --now --yes", site.purged[PURGED..].join(" "))).well();
+    site.admin("storage prune --now --max-unused 0").well();
+    site.pass_month();
+    assert_ne!(site.admin("storage prune --now").well()["records_dropped"], 0);
 
-    // Without a prune record, the commit is like one that a rebuild from an older disk has never seen.
-    delete("storage", dropped);
-    delete("storage", "/pruned/");
-    delete("usb", "/pruned/");
     let notes = site.admin(&add).well()["notes"].to_string();
-    assert!(notes.contains("1 backup that the cluster does not list") && notes.contains(&dropped[..8]), "{notes}");
+    assert!(notes.contains("1 backup that the cluster does not list") && notes.contains(&newer[..8]), "{notes}");
+    site.admin("storage prune --now").fails(1, "invalid", &["1 commit", "--ignore-unknown"]);
+    site.admin("storage copy run usb --prune");
+    let restore = format!("restore {newer} target --json --kit-file kit --from-storage {usb}");
+    run(site.command(&None).env("HOME", "/nowhere").args(split_line(&restore))).well();
+    let restored = restored_path(&site.fleet.path("source"), &site.fleet.path("target"));
+    assert_same_content(&site.fleet.path(&newer), &restored);
 
-    let refused = site.admin("storage prune --now");
-    assert!(refused.code != 0 && refused.stdout.contains("--ignore-unknown"), "{}", refused.stdout);
     site.admin("storage prune --now --ignore-unknown").well();
     site.admin("storage prune --now").well();
 }
@@ -180,8 +180,30 @@ impl Site {
         self.fleet.orchestrator.kill();
         self.fleet.storage.kill();
         self.days += 31;
-        self.fleet.storage = Node::start_as(self.command(&None), &self.fleet.path("storage.toml"), &["serving "]);
+        self.restart_storage();
         self.start_orchestrator();
+    }
+
+    fn restart_storage(&mut self) {
+        self.fleet.storage = Node::start_as(self.command(&None), &self.fleet.path("storage.toml"), &["serving "]);
+    }
+
+    /// Loses the orchestrator and the storage, and rebuilds the cluster from this copy of the storage's directory.
+    fn rebuild_from(&mut self, directory: &str) {
+        self.fleet.orchestrator.kill();
+        self.fleet.storage.kill();
+        for lost in ["orchestrator", "storage"] {
+            fs::remove_dir_all(self.fleet.path(lost)).unwrap();
+        }
+        fs::remove_file(self.fleet.path("home/copy-usb.toml")).unwrap();
+        fs::rename(self.fleet.path(directory), self.fleet.path("storage")).unwrap();
+        self.restart_storage();
+        self.start_orchestrator();
+
+        let [address, code] = [0, 1].map(|line| &self.fleet.orchestrator.said[line]);
+        let endpoint = &self.fleet.storage.said[0];
+        let options = format!("--orchestrator a={address}#{code} --endpoint {endpoint} {BUCKET}");
+        self.admin(&format!("cluster rebuild {options} --passphrase-file passphrase --yes")).well();
     }
 
     fn back_up(&mut self) {

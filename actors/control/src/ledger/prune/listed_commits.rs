@@ -22,6 +22,8 @@ pub struct DroppedCommits {
     floors: BTreeMap<ClientId, Floor>,
     /// The commits below the floors that still have records.
     recorded: BTreeSet<ObjectName>,
+    /// The ledger's incarnation.
+    incarnation: u32,
 }
 
 impl DroppedCommits {
@@ -29,6 +31,12 @@ impl DroppedCommits {
     pub fn contains(&self, key: &ObjectKey) -> bool {
         let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
         self.floors.get(&client).is_some_and(|floor| floor.covers(key.name.lease)) && !self.recorded.contains(&key.name)
+    }
+
+    /// Whether this is such a commit from before the last rebuild, which the ledger may never have known. Records are
+    /// dropped only after a round of every copy, but a disk that is added later can have newer backups of the lost cluster.
+    pub fn may_hide(&self, key: &ObjectKey) -> bool {
+        key.name.lease.incarnation < self.incarnation && self.contains(key)
     }
 }
 
@@ -54,9 +62,14 @@ impl SnapshotChain {
 impl Ledger {
     /// Whether `stray_commits` could report this object, now or later.
     pub fn may_be_stray(&self, repository: &RepositoryId, domain: &DomainId, key: &ObjectKey) -> bool {
+        let is_own = matches!(key.prefix, ObjectPrefix::Snapshot(_)) && !self.is_foreign_commit(domain, key);
+        is_own && !self.is_below_floor(repository, key) && !self.has_commit_record(repository, key)
+    }
+
+    /// Whether this is a commit of a client in another domain. The domain of an unknown client is unknown too.
+    pub fn is_foreign_commit(&self, domain: &DomainId, key: &ObjectKey) -> bool {
         let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
-        let is_foreign = self.enrollment(&client).is_some_and(|enrollment| enrollment.domain != *domain);
-        !is_foreign && !self.is_below_floor(repository, key) && !self.has_commit_record(repository, key)
+        self.enrollment(&client).is_some_and(|enrollment| enrollment.domain != *domain)
     }
 
     /// Whether this is the commit of a snapshot that a rebuild has forgotten, and that is not purged yet.
@@ -68,30 +81,16 @@ impl Ledger {
         forgotten.is_some_and(|forgotten| forgotten.by == ForgottenBy::Rebuild && forgotten.purged.is_none())
     }
 
+    /// Whether a copy has ever returned backups that the ledger does not list. A commit that a floor may hide
+    /// then counts as purged only if a prune record names it.
+    pub fn has_returned_backups(&self, repository: &RepositoryId) -> bool {
+        self.locations.iter().any(|((owner, _), state)| owner == repository && state.returned_backups().is_some())
+    }
+
     /// The commits of a repository whose records have been dropped so far.
     pub fn dropped_commits(&self, repository: &RepositoryId) -> DroppedCommits {
-        self.dropped_commits_of(repository, self.clients.keys())
-    }
-
-    /// The dropped commits of a domain that a prune must look up in the prune records. There are none unless a copy has
-    /// returned unlisted backups: a disk that was added after a drop can have some that a floor covers.
-    pub fn unconfirmed_dropped_commits(&self, repository: &RepositoryId, domain: &DomainId) -> DroppedCommits {
-        let has_returned_backups =
-            self.locations.iter().any(|((owner, _), state)| owner == repository && state.returned_backups().is_some());
-        if !has_returned_backups {
-            return DroppedCommits::default();
-        }
-        let members = self.clients.iter().filter(|(_, state)| state.enrollment.domain == *domain);
-        self.dropped_commits_of(repository, members.map(|(client, _)| client))
-    }
-
-    fn dropped_commits_of<'a>(
-        &self,
-        repository: &RepositoryId,
-        clients: impl Iterator<Item = &'a ClientId>,
-    ) -> DroppedCommits {
-        let mut dropped = DroppedCommits::default();
-        for client in clients {
+        let mut dropped = DroppedCommits { incarnation: self.incarnation(), ..DroppedCommits::default() };
+        for client in self.clients.keys() {
             let Some(floor) = self.floor(client, repository) else { continue };
             dropped.floors.insert(*client, floor);
             let commits = self.history_in(client, repository).map(|snapshot| snapshot.commit.object);

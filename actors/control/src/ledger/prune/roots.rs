@@ -200,9 +200,7 @@ impl Ledger {
         let mut strays = StrayCommits::default();
         for key in listed.iter().filter(|key| unmatched.contains(&key.name) && !self.is_below_floor(repository, key)) {
             let ObjectPrefix::Snapshot(client) = key.prefix else { continue };
-            // The domain of an unknown client is unknown too.
-            let is_foreign = self.enrollment(&client).is_some_and(|enrollment| enrollment.domain != *domain);
-            if is_foreign || open.contains(&(client, key.name.lease)) {
+            if self.is_foreign_commit(domain, key) || open.contains(&(client, key.name.lease)) {
                 continue;
             }
             if ignored.is_some_and(|ignored| ignored.contains(&key.name.lease)) {
