@@ -195,7 +195,6 @@ impl Site {
         for lost in ["orchestrator", "storage"] {
             fs::remove_dir_all(self.fleet.path(lost)).unwrap();
         }
-        fs::remove_file(self.fleet.path("home/copy-usb.toml")).unwrap();
         fs::rename(self.fleet.path(directory), self.fleet.path("storage")).unwrap();
         self.restart_storage();
         self.start_orchestrator();
