@@ -141,9 +141,12 @@ impl Household {
 
     /// The first change splits the database's chunks, and the second one shares most of the small chunks.
     pub fn add_database(&mut self, index: usize) -> Checked {
+        // It has most of the machine's bytes, so the manual allows a hold until its changes count as usual.
+        self.machines[index].has_cause_for_alarm = true;
         self.change_files(index, Files::create_database)?;
         self.change_files(index, |files| files.transact())?;
-        self.change_files(index, |files| files.transact())
+        self.change_files(index, |files| files.transact())?;
+        self.release_holds(index)
     }
 
     pub fn keep_last(&self, count: u64) -> Checked {
