@@ -24,6 +24,8 @@ use crate::support::{fleet::Done, trees::restored_path};
 
 /// The time that the leader's background jobs get to bring a claim up to date.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The leader checks every minute whether missing objects have returned.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(60 + SETTLE_TIMEOUT.as_secs());
 
 /// A complete snapshot that has neither expired nor been forgotten.
 #[derive(Clone)]
@@ -83,8 +85,12 @@ impl Standing {
 }
 
 /// Whether a condition comes to hold.
-pub fn settles(mut holds: impl FnMut() -> Checked<bool>) -> Checked<bool> {
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
+pub fn settles(holds: impl FnMut() -> Checked<bool>) -> Checked<bool> {
+    settles_within(SETTLE_TIMEOUT, holds)
+}
+
+fn settles_within(timeout: Duration, mut holds: impl FnMut() -> Checked<bool>) -> Checked<bool> {
+    let deadline = Instant::now() + timeout;
     let mut pause = Duration::from_millis(250);
     while !holds()? {
         if Instant::now() > deadline {
@@ -254,7 +260,8 @@ impl Household {
     /// A repair takes a moment to reach the list.
     pub fn check_lost(&self, index: usize, snapshot: &Listed) -> Checked {
         let is_cleared = || Ok(self.standing(index)?.damaged().iter().all(|other| other.id != snapshot.id));
-        let is_true = !self.restores(index, snapshot, Location::Primary)? || settles(is_cleared)?;
+        let is_true =
+            !self.restores(index, snapshot, Location::Primary)? || settles_within(REPAIR_TIMEOUT, is_cleared)?;
         Rule::LostIsLost.require(is_true, format!("{} restores, but is called damaged", snapshot.id))
     }
 

@@ -140,6 +140,10 @@ impl Household {
                 Some(disk) => disk.is_unchecked = true,
                 None => self.add_disk(location)?,
             }
+            // `setup` fills the new primary by a round of the disk from which it rebuilds.
+            let began_ms = self.last_round_began_ms(location)?.unwrap_or_default();
+            let disk = self.disks.get_mut(&location).unwrap();
+            disk.last_round_ms = disk.last_round_ms.max(began_ms);
         }
         Ok(())
     }
