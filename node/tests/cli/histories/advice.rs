@@ -134,6 +134,8 @@ impl Household {
             ["storage", "prune", ..] if issue.kind == "prune" => self.prune_as_advised(&line),
             ["node", "restore-trash", ..] => self.run_advised(ADMIN, &line.replace("FILE", SERVER_CONFIG)).map(drop),
             ["restore", ..] if issue.advice.contains("The held snapshot is damaged") => Ok(()),
+            // Only damage leaves a recovery unfinished, and its destination is gone by now. So the owner abandons it.
+            ["recover"] if issue.advice.contains("recover --abandon") => Ok(()),
             // The owner has the kit already.
             ["key", "export"] => Ok(()),
             ["key", "check"] => machines.try_for_each(|index| {
