@@ -114,6 +114,11 @@ impl Household {
             // The machines have no agents that could take an order.
             ["order", "back-up", ..] => machines.try_for_each(|index| self.back_up(index)),
             ["order", "diagnose", ..] => Ok(()),
+            // Nor do they see a new policy before their next backup.
+            ["policy", "set", ..] if issue.kind == "policy_lost" => {
+                self.run_advised(ADMIN, &line)?;
+                machines.try_for_each(|index| self.back_up(index))
+            }
             // The advice gives these steps only for buckets, and for machines that are gone.
             ["storage", "undelete", ..] | ["client", "revoke", ..] => Ok(()),
             ["snapshot", "forget", .., "ID"] => machines.try_for_each(|index| self.give_up_damaged(index, &line)),
