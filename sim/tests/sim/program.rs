@@ -71,6 +71,13 @@ fn network_scenario_passes_for_several_seeds() {
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stdout));
 }
 
+/// In this seed, the thief asks an orchestrator that was cut off during the revocation, just before the partition ends.
+#[test]
+fn token_that_was_revoked_during_a_partition_is_refused_after_it() {
+    let output = sim(&["replay", "3", "--scenario", "leases"]);
+    assert_eq!(output.status.code(), Some(0), "{}{}", text(&output.stdout), text(&output.stderr));
+}
+
 #[test]
 fn the_checks_see_disks_that_lose_what_they_synced() {
     let output = sim(&["run", "--seeds", "3", "--scenario", "lying-disks"]);

@@ -45,8 +45,17 @@ pub async fn redeem(
     }
 }
 
-/// The signed terms of a token. They are fetched from the other orchestrators if they have not arrived here.
+/// The signed terms of a token. When this returns, the local records have its revocation if a reachable orchestrator has.
 pub async fn token_terms(context: &Context, token: TokenId) -> Result<SignedRecord, Failure> {
+    let terms = find_terms(context, token).await?;
+    // A request can wait here through a partition. Raft then recovers before gossip brings a revocation from the other side.
+    context.log.catch_up().await?;
+    fetch_from_peers(context, &Subject::TokenRevocation(token)).await;
+    Ok(terms)
+}
+
+/// Fetches the terms of a token from the other orchestrators if they have not arrived here.
+async fn find_terms(context: &Context, token: TokenId) -> Result<SignedRecord, Failure> {
     let subject = Subject::Token(token);
     let local_terms = || context.records.set().read().winner(&subject).map(|record| record.signed().clone());
     if let Some(terms) = local_terms() {
