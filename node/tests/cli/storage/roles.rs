@@ -30,7 +30,7 @@ fn provide_credential(fleet: &Fleet, secret: &str) {
 fn configure_role(fleet: &mut Fleet, prefix: &str) {
     let config = fleet.path("orchestrator.toml");
     let section = format!(
-        "[[bucket_role]]\nbucket = \"{}/bucket/{prefix}\"\nprovider = \"process\"\ncommand = \"cat {}\"\n",
+        "[[bucket_role]]\nbucket = \"{}/bucket/{prefix}\"\nprovider = \"process\"\ncommand = 'cat \"{}\"'\n",
         fleet.storage.said[0],
         fleet.file("answer")
     );

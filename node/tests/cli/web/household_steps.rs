@@ -1,18 +1,27 @@
 //! Tests of a household's first hour on the page: adding a machine, the folders that it lacks, and its lock.
 
 use crate::{
+    manual::advice::commands::commands,
     restore::my_backups::{SOCKET, start_agent},
     support::{
         agent::eventually,
         fleet::{Fleet, nuthatch, put},
     },
     web::{
+        every_button::html::unescape,
         fleet_page::{Reply, send},
         household::init_household,
         service::{PASSWORD, Service},
         unlock::with_unlocking,
     },
 };
+
+/// Runs the page's first command for root on the machine `c`.
+fn follow_advice(fleet: &Fleet, page: &Reply) {
+    let line = unescape(page.between("<code>sudo ", "</code>"));
+    let words = commands(&line, |_| true).remove(0);
+    fleet.client("c", &words.iter().map(String::as_str).collect::<Vec<_>>()).well();
+}
 
 fn unlock(service: &Service, session: &str) -> String {
     with_unlocking(session, &service.send("POST /unlock", session, &format!("passphrase={PASSWORD}")).is(303, &[]))
@@ -113,8 +122,7 @@ fn the_page_names_what_it_lacks_and_its_advice_works() {
     let archive = get(&unlocked, &format!("/restore/download/tar?snapshot={snapshot}&path={source}"));
     assert!(!archive.is(200, &["names that start with a dot"]).body.contains("other accounts"));
 
-    let advice: Vec<&str> = search.between("<code>sudo nuthatch ", "</code>").split(' ').collect();
-    fleet.client("c", &advice).well();
+    follow_advice(&fleet, &search);
     get(&unlocked, "/restore").is(200, &["Root has changed the folders"]);
     let unlocked = unlock(&service, &session);
     let found = get(&unlocked, "/restore/search?pattern=*.txt").is(200, &["song.txt", "cat.txt"]);
@@ -127,8 +135,7 @@ fn the_page_names_what_it_lacks_and_its_advice_works() {
     let search = "/restore/search?pattern=*.txt";
     let lacking = eventually(|| get(&unlocked, search), |page| page.body.contains("a grant of its own"));
     assert!(!lacking.body.contains("draft.txt"));
-    let advice: Vec<&str> = lacking.between("<code>sudo nuthatch ", "</code>").split(' ').collect();
-    fleet.client("c", &advice).well();
+    follow_advice(&fleet, &lacking);
     fleet.client("c", &["backup", "--job", "main"]).well();
     let found = get(&unlock(&service, &session), search).is(200, &["draft.txt", "song.txt", "cat.txt"]);
     assert!(!found.body.contains("has no snapshot") && !found.body.contains("could not be read"), "{found:?}");

@@ -215,7 +215,8 @@ async fn a_request_goes_only_to_the_configured_server() {
 async fn a_process_gives_its_credential_or_its_last_complaint() {
     let directory = tempfile::tempdir().unwrap();
     let script_file = directory.path().join("script");
-    let settings = parse(json!({ "provider": "process", "command": format!("sh {}", script_file.display()) })).unwrap();
+    let command = format!("sh \"{}\"", script_file.display());
+    let settings = parse(json!({ "provider": "process", "command": command })).unwrap();
     let run = async |script: &str| {
         std::io::Write::write_all(&mut std::fs::File::create(&script_file).unwrap(), script.as_bytes()).unwrap();
         provider::fetch(&settings.provider, NO_VARIABLES).await
