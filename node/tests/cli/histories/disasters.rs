@@ -254,6 +254,11 @@ impl Household {
         if !output(&done).contains("rebuilt twice from the same backup") {
             return Rule::CommandSucceeds.require(done.code == 0, "the rebuild is not accepted");
         }
+        self.start_over_with_kit(index)
+    }
+
+    fn start_over_with_kit(&mut self, index: usize) -> Checked {
+        let name = self.machines[index].name;
         self.shell.system(&format!("rm -rf {name}"));
         let kit = self.machines[index].kit();
         self.shell.succeed(name, &format!("recover --orchestrator 127.0.0.1:{} --kit-file {kit} --yes", self.port))?;
@@ -267,6 +272,10 @@ impl Household {
         let reconnect = format!("reconnect 127.0.0.1:{}", self.port);
         if output(&self.shell.run(name, &reconnect)).contains("--accept-rebuild") {
             self.accept_rebuild(index, &reconnect)?;
+        }
+        // Two rebuilds from the same ledger backup use the same version numbers. The rebuild reference advises the kit.
+        if output(&self.shell.run(name, "backup --dry-run --retry-for 1s")).contains("is already known") {
+            self.start_over_with_kit(index)?;
         }
         let done = self.shell.run(name, "snapshot list --latest 1 --json");
         if !json(&done)["snapshots"].is_null() {

@@ -87,6 +87,10 @@ impl Household {
         self.run_without_effect(ADMIN, &format!("{command} --now"))?;
         let mut line = format!("{command} --now --yes");
         for disk in DISKS.into_iter().cycle().take(ERASURE_RUNS_MAX) {
+            // After `cluster rebuild`, only the error of a disk's own round says how the new server adopts it.
+            if self.disks[&disk].is_unchecked {
+                self.visit(disk)?;
+            }
             let done = self.run_beside_disk(disk, &line)?;
             // The originals of an earlier rewrite keep the exit code at 3 until their own erasure has ended.
             let said = output(&done);
