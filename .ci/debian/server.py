@@ -84,6 +84,8 @@ def lose_server(guest: Guest) -> None:
 def rebuild_on_disk(guest: Guest) -> None:
     step("a rebuild on the old disk")
     lose_server(guest)
+    # The rebuild tries root's own login for the SFTP copy, and must also succeed without one.
+    guest.answers[r"continue connecting[^\n]*\? $"] = "no"
     guest.type(command("emergencies/lost-server.md", "--root-key sheet.html --dir"))
     guest.run("systemctl is-enabled nuthatch-orchestrator nuthatch-storage")
     services.check_backup(guest, "after the rebuild")
