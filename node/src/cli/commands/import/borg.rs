@@ -116,13 +116,21 @@ struct BorgArchive {
 }
 
 impl BorgArchive {
-    /// The name of its series. Borg does not record the working directory, so each archive of `.` may be of another
-    /// one, and the date in its name may be all that tells them apart.
+    /// The name of its series. Borg does not record the working directory, so each archive of a relative path may
+    /// be of another one, and the date in its name may be all that tells them apart.
     fn series(&self) -> String {
-        if self.command_line.iter().any(|word| Path::new(word) == Path::new(".")) {
+        if self.has_relative_source() {
             return self.name.clone();
         }
         without_dates(&self.name, self.start.parse().unwrap_or_default())
+    }
+
+    /// The sources follow the archive's name. A word after an option may be its value, so only `.` counts there.
+    fn has_relative_source(&self) -> bool {
+        let after_name = self.command_line.iter().skip_while(|word| !word.contains("::")).skip(1);
+        let mut sources = after_name.take_while(|word| !word.starts_with('-'));
+        let has_working_directory = self.command_line.iter().any(|word| Path::new(word) == Path::new("."));
+        has_working_directory || sources.any(|source| !source.starts_with('/'))
     }
 }
 
@@ -238,13 +246,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_of_the_working_directory_keeps_the_date_in_its_series() {
-        for (source, series) in [(".", "photos-2019"), ("./", "photos-2019"), ("/photos", "photos-*")] {
+    fn an_archive_of_a_relative_path_keeps_the_date_in_its_series() {
+        let series = |arguments: &str| {
+            let command = format!("borg create --compression lz4 /old::photos-2019 {arguments}");
             let listed = serde_json::json!({
                 "id": "1", "name": "photos-2019", "start": "2020-01-02T12:00:00.000000", "hostname": "desk",
-                "comment": "", "command_line": ["borg", "create", "::photos-2019", source],
+                "comment": "", "command_line": command.split(' ').collect::<Vec<_>>(),
             });
-            assert_eq!(serde_json::from_value::<BorgArchive>(listed).unwrap().series(), series);
+            serde_json::from_value::<BorgArchive>(listed).unwrap().series()
+        };
+        for relative in [".", "./", "--stats .", "raw", "/etc ../raw --stats"] {
+            assert_eq!(series(relative), "photos-2019", "{relative}");
+        }
+        for other in ["/photos", "/photos /etc --exclude cache", "-", "--content-from-command -- pg_dump shop"] {
+            assert_eq!(series(other), "photos-*", "{other}");
         }
     }
 
