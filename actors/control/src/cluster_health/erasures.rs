@@ -42,9 +42,9 @@ fn unfinished_erasure(
     now: UnixMillis,
 ) -> Option<HealthIssue> {
     let copies_with = |purged_at| storage.copies.iter().filter(move |copy| may_keep_purged(copy, purged_at, now));
-    // Every status asks, so the whole history is read only for a client that has such a mark.
+    // Every status asks, so the whole history is read only for a client that may have such a rewrite.
     let may_remain = |mark: &Forgotten| mark.purged.is_none() || copies_with(mark.at).next().is_some();
-    if !ledger.forgotten_snapshots(client).any(|mark| is_by_person(mark) && may_remain(mark)) {
+    if !ledger.may_have_rewritten(client, &storage.repository, |mark| is_by_person(mark) && may_remain(mark)) {
         return None;
     }
 

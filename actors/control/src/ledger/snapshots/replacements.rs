@@ -11,7 +11,7 @@ use std::{borrow::Cow, collections::BTreeMap};
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId, SnapshotId},
-    replicated::{Disposition, SnapshotRecord},
+    replicated::{Disposition, Forgotten, SnapshotRecord},
 };
 
 use super::{lease::SnapshotChain, marked::is_judged};
@@ -159,6 +159,20 @@ impl Ledger {
         let mut entries: Vec<_> = self.chains(client).flat_map(SnapshotChain::history_entries).collect();
         entries.sort_by_key(|entry| (entry.original.at, entry.original.commit.lease));
         entries
+    }
+
+    /// Whether a snapshot with such a mark may have been rewritten. Unlike the search for the pairs, this sorts and
+    /// allocates nothing: a replacement is an import that was committed after its original.
+    pub fn may_have_rewritten(
+        &self,
+        client: &ClientId,
+        repository: &RepositoryId,
+        is_wanted: impl Fn(&Forgotten) -> bool,
+    ) -> bool {
+        let Some(chain) = self.chain(client, repository) else { return false };
+        let oldest = chain.dispositions.iter().find(|(_, disposition)| disposition.forgotten().is_some_and(&is_wanted));
+        let Some((oldest, _)) = oldest else { return false };
+        chain.snapshots.range(oldest + 1..).any(|(_, later)| later.original_time().is_some())
     }
 
     /// The sequence number under which retention judges the snapshot that has this one.

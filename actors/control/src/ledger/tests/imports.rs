@@ -180,6 +180,25 @@ fn rewritten_snapshots_keep_their_place_and_yield_to_later_backups() {
 }
 
 #[test]
+fn only_an_import_after_a_forgotten_snapshot_may_be_its_rewrite() {
+    let mut ledger = ledger();
+    let may_have_rewritten = |ledger: &Ledger| ledger.may_have_rewritten(&client(0), &repository(1), |_| true);
+    commit(&mut ledger, Snapshot { series: 1, day: 10, original: Some(5) });
+    commit(&mut ledger, Snapshot { series: 0, day: 11, original: None });
+    commit(&mut ledger, Snapshot { series: 0, day: 12, original: None });
+    assert!(!may_have_rewritten(&ledger));
+
+    let expiry = Expiry { client: client(0), repository: repository(1), policy: 0, expire: vec![2], restore: vec![] };
+    apply(&mut ledger, 12 * DAY, Command::ExpireSnapshots { expiry }).unwrap();
+    assert_eq!(ledger.forgotten_snapshots(&client(0)).count(), 1);
+    assert!(!may_have_rewritten(&ledger));
+
+    commit(&mut ledger, Snapshot { series: 0, day: 13, original: Some(11) });
+    assert!(may_have_rewritten(&ledger));
+    assert!(!ledger.may_have_rewritten(&client(0), &repository(1), |_| false));
+}
+
+#[test]
 fn import_in_a_series_counts_as_no_later_than_its_last_backup() {
     let mut ledger = ledger();
     commit(&mut ledger, Snapshot { series: 0, day: 90, original: None });
