@@ -33,6 +33,12 @@ use super::{
 const SOURCES_MAX: usize = 64;
 /// The file error for a file that `borg check --repair` has patched.
 const BROKEN_FILE_REASON: &str = "Borg has lost some of its data, and exports zeros in its place";
+/// The options of `borg create` whose value is no source. The value of another option counts as one, which at worst
+/// keeps more archives.
+const OPTIONS_WITH_VALUE: &str = "-e --exclude --exclude-from --exclude-if-present --pattern --patterns-from --filter \
+    --files-cache --stdin-name --stdin-user --stdin-group --stdin-mode --comment --timestamp -c --checkpoint-interval \
+    --chunker-params -C --compression --lock-wait --umask --remote-path --remote-ratelimit --upload-ratelimit \
+    --upload-buffer --rsh";
 
 /// Import the archives of a Borg repository.
 ///
@@ -119,18 +125,35 @@ impl BorgArchive {
     /// The name of its series. Borg does not record the working directory, so each archive of a relative path may
     /// be of another one, and the date in its name may be all that tells them apart.
     fn series(&self) -> String {
-        if self.has_relative_source() {
+        if !self.has_only_absolute_sources() {
             return self.name.clone();
         }
         without_dates(&self.name, self.start.parse().unwrap_or_default())
     }
 
-    /// The sources follow the archive's name. A word after an option may be its value, so only `.` counts there.
-    fn has_relative_source(&self) -> bool {
-        let after_name = self.command_line.iter().skip_while(|word| !word.contains("::")).skip(1);
-        let mut sources = after_name.take_while(|word| !word.starts_with('-'));
-        let has_working_directory = self.command_line.iter().any(|word| Path::new(word) == Path::new("."));
-        has_working_directory || sources.any(|source| !source.starts_with('/'))
+    /// Whether the command line shows that the archive is of absolute paths or of a stream. It does not show the paths
+    /// that came from a file or a pipe.
+    fn has_only_absolute_sources(&self) -> bool {
+        let has_word = |wanted: &str| self.command_line.iter().any(|word| word == wanted);
+        if !has_word("create") || has_word("--paths-from-command") {
+            return false;
+        }
+        if has_word("--content-from-command") {
+            return true;
+        }
+
+        let mut sources = Vec::new();
+        let mut after_name = self.command_line.iter().skip_while(|word| !word.contains("::")).skip(1);
+        while let Some(word) = after_name.next() {
+            if OPTIONS_WITH_VALUE.split(' ').any(|option| option == word) {
+                after_name.next();
+            } else if word == "-" || !word.starts_with('-') {
+                sources.push(word);
+            }
+        }
+        // Borg 1.4 stores only the part of a path after `/./`.
+        let is_absolute = |source: &str| source.starts_with('/') && !source.contains("/./");
+        !sources.is_empty() && sources.iter().all(|source| *source == "-" || is_absolute(source))
     }
 }
 
@@ -255,11 +278,15 @@ mod tests {
             });
             serde_json::from_value::<BorgArchive>(listed).unwrap().series()
         };
-        for relative in [".", "./", "--stats .", "raw", "/etc ../raw --stats"] {
-            assert_eq!(series(relative), "photos-2019", "{relative}");
+        let relative = [".", "./", "raw", "/etc ../raw --stats", "--stats raw", "-e cache raw /etc", "/2019/./raw"];
+        let not_shown = ["--paths-from-stdin", "--paths-from-command -- /bin/ls", "--patterns-from /etc/roots"];
+        for arguments in relative.iter().chain(&not_shown) {
+            assert_eq!(series(arguments), "photos-2019", "{arguments}");
         }
-        for other in ["/photos", "/photos /etc --exclude cache", "-", "--content-from-command -- pg_dump shop"] {
-            assert_eq!(series(other), "photos-*", "{other}");
+        let absolute = ["/photos", "/photos /etc --exclude cache", "--stats -C zstd /photos"];
+        let streams = ["-", "--stdin-name shop.sql -", "--content-from-command -- pg_dump shop"];
+        for arguments in absolute.iter().chain(&streams) {
+            assert_eq!(series(arguments), "photos-*", "{arguments}");
         }
     }
 
