@@ -22,6 +22,7 @@ pub mod removals;
 pub mod residents;
 pub mod restores;
 pub mod returns;
+pub mod revocations;
 pub mod roster;
 pub mod rotations;
 pub mod sharing;
@@ -90,6 +91,7 @@ pub const ALL: &[&Scenario] = &[
     &quorum::SCENARIO,
     &directed::rewrites::SCENARIO,
     &copies::erasure::SCENARIO,
+    &revocations::SCENARIO,
 ];
 
 /// Negative controls, which must fail to show that the checks work.

@@ -79,6 +79,13 @@ fn token_that_was_revoked_during_a_partition_is_refused_after_it() {
 }
 
 #[test]
+#[ignore = "variation"]
+fn laptop_that_was_revoked_during_a_partition_gets_no_new_keys() {
+    let output = sim(&["run", "--seeds", "8", "--from", "1", "--scenario", "revocations"]);
+    assert_eq!(output.status.code(), Some(0), "{}{}", text(&output.stdout), text(&output.stderr));
+}
+
+#[test]
 fn the_checks_see_disks_that_lose_what_they_synced() {
     let output = sim(&["run", "--seeds", "3", "--scenario", "lying-disks"]);
     let said = text(&output.stdout);

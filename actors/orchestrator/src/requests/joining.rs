@@ -10,7 +10,14 @@ use protocol::{
     wire,
 };
 
-use crate::{consensus::unexpected_result, context::Context, requests::AuthorizedCaller};
+use crate::{
+    consensus::unexpected_result,
+    context::Context,
+    requests::{
+        AuthorizedCaller,
+        peer_records::{fetch_from_peers, fetch_revocation},
+    },
+};
 
 /// Enrolls the caller by redeeming its token.
 pub async fn redeem(
@@ -48,9 +55,7 @@ pub async fn redeem(
 /// The signed terms of a token. When this returns, the local records have its revocation if a reachable orchestrator has.
 pub async fn token_terms(context: &Context, token: TokenId) -> Result<SignedRecord, Failure> {
     let terms = find_terms(context, token).await?;
-    // A request can wait here through a partition. Raft then recovers before gossip brings a revocation from the other side.
-    context.log.catch_up().await?;
-    fetch_from_peers(context, &Subject::TokenRevocation(token)).await;
+    fetch_revocation(context, &Subject::TokenRevocation(token)).await?;
     Ok(terms)
 }
 
@@ -142,19 +147,4 @@ pub async fn put_enrollment_secret(
         "only {stored_count} of {roster_size} orchestrators stored the token's enrollment secret: try again when the \
          cluster has a quorum"
     )))
-}
-
-/// Fetches a subject's record from the other orchestrators and saves it. Returns whether all of them answered.
-async fn fetch_from_peers(context: &Context, subject: &Subject) -> bool {
-    let pages = context.peers.broadcast(wire::GetRecords::about(vec![*subject])).await;
-    let all_answered = pages.len() == context.peers.others().len();
-    for page in pages {
-        // Records that do not verify are left out: their sender is of no use to us.
-        if let Ok(records) = context.records.verify(page.items)
-            && let Err(failure) = context.records.insert(records).await
-        {
-            tracing::warn!(%failure, "cannot save a record fetched from another orchestrator");
-        }
-    }
-    all_answered
 }

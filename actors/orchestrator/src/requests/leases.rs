@@ -7,6 +7,7 @@ use control::{
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId},
+    record::Subject,
     replicated::{Applied, Clones, Command, Enrollment},
     wire,
 };
@@ -14,7 +15,10 @@ use protocol::{
 use crate::{
     consensus::unexpected_result,
     context::Context,
-    requests::{AuthorizedCaller, check_or_catch_up, check_policy_storage, not_caught_up},
+    requests::{
+        AuthorizedCaller, authorize_caller, check_or_catch_up, check_policy_storage, not_caught_up,
+        peer_records::fetch_revocation,
+    },
     rollback,
 };
 
@@ -99,6 +103,10 @@ pub async fn separate_clone(
     call: wire::Separate,
 ) -> Result<Enrollment, Failure> {
     let client = caller.client()?;
+    // A revocation of the old client does not cover the new one.
+    fetch_revocation(context, &Subject::ClientRevocation(client)).await?;
+    authorize_caller(context, caller.incoming).await?;
+
     match caller.propose(context, Command::SeparateClone { client, separation: call.separation }).await? {
         Applied::Separated(enrollment) => Ok(enrollment),
         other => Err(unexpected_result(&other)),

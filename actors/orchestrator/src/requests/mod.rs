@@ -14,6 +14,7 @@ mod joining;
 mod keys;
 mod leases;
 mod locks;
+mod peer_records;
 mod peers;
 mod readers;
 mod recovery_tokens;

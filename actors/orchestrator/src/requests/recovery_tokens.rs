@@ -5,14 +5,14 @@ use protocol::{
     crypto::sign::Signed,
     failure::Failure,
     ids::{PublicKey, TokenId},
-    record::{RecoveryTerms, SignedRecord, TokenTerms},
+    record::{RecoveryTerms, SignedRecord, Subject, TokenTerms},
     replicated::cluster_version,
     wire,
 };
 
 use crate::{
     context::Context,
-    requests::{AuthorizedCaller, await_cluster_version, joining, keys, not_caught_up},
+    requests::{AuthorizedCaller, await_cluster_version, joining, keys, not_caught_up, peer_records::fetch_revocation},
 };
 
 /// A recovery token that is currently valid.
@@ -41,12 +41,15 @@ pub async fn check(context: &Context, key: &PublicKey) -> Result<ValidRecoveryTo
     await_cluster_version(context, cluster_version::RECOVERY).await?;
 
     let time = context.log.agreed_time();
-    let records = context.records.set().read();
-    let ledger = context.log.ledger().read();
-    // The ledger's time advances only with log entries.
-    let now = ledger.cluster_time().max(time.unwrap_or_default());
-    let (terms, recovery) = ledger.check_recovery_token(&signed, key, now)?;
-    tokens::check_revocations(&records, &token, &recovery)?;
+    let (terms, recovery) = {
+        let ledger = context.log.ledger().read();
+        // The ledger's time advances only with log entries.
+        let now = ledger.cluster_time().max(time.unwrap_or_default());
+        ledger.check_recovery_token(&signed, key, now)?
+    };
+
+    fetch_revocation(context, &Subject::ClientRevocation(recovery.client)).await?;
+    tokens::check_revocations(&context.records.set().read(), &token, &recovery)?;
     Ok(ValidRecoveryToken { signed, terms, recovery })
 }
 
