@@ -129,6 +129,22 @@ fn plan(seed: u64) -> Vec<Planned> {
     plan.finish()
 }
 
+/// The most by which the plan leaves two orchestrators' clocks apart. They tolerate minutes, so the next leader may find
+/// the client late only that much later.
+fn largest_clock_skew(seed: u64) -> Duration {
+    let mut errors_ms = [0_i64; ORCHESTRATORS as usize];
+    for planned in plan(seed) {
+        if let Fault::ClockStep { node, by_ms } = planned.fault
+            && let Some(error_ms) = errors_ms.get_mut(node.0 as usize)
+        {
+            *error_ms += by_ms;
+        }
+    }
+    errors_ms.sort_unstable();
+    let [slowest_ms, .., fastest_ms] = errors_ms;
+    Duration::from_millis(fastest_ms.abs_diff(slowest_ms))
+}
+
 fn play(world: &mut World) -> anyhow::Result<()> {
     let mut stage = Stage::<Script>::set(world, &SCENARIO, DEADLINE);
     for _ in 0..ORCHESTRATORS {
@@ -169,7 +185,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let has_arrived = |script: &Script| script.delivered.iter().any(|(_, is_over)| !is_over);
     if stage.world.stream("fleet sender").chance(500_000) {
         stage.restart(sender);
-        let is_notified = stage.reach(stage.world.now() + BEFORE_REMINDERS, has_arrived)?;
+        let timeout = BEFORE_REMINDERS + largest_clock_skew(stage.world.seed());
+        let is_notified = stage.reach(stage.world.now() + timeout, has_arrived)?;
         ensure!(is_notified, "I3: an alert was lost with the leader that was about to send it");
     } else {
         stage.script().mute = Some(sender);
