@@ -78,11 +78,13 @@ fn token_that_was_revoked_during_a_partition_is_refused_after_it() {
     assert_eq!(output.status.code(), Some(0), "{}{}", text(&output.stdout), text(&output.stderr));
 }
 
+/// In these seeds, Raft recovers before gossip. The thief uses a recovery token in the first, and `separate` in the second.
 #[test]
-#[ignore = "variation"]
 fn laptop_that_was_revoked_during_a_partition_gets_no_new_keys() {
-    let output = sim(&["run", "--seeds", "8", "--from", "1", "--scenario", "revocations"]);
-    assert_eq!(output.status.code(), Some(0), "{}{}", text(&output.stdout), text(&output.stderr));
+    for seed in ["1", "13"] {
+        let output = sim(&["replay", seed, "--scenario", "revocations"]);
+        assert_eq!(output.status.code(), Some(0), "{}{}", text(&output.stdout), text(&output.stderr));
+    }
 }
 
 #[test]
