@@ -54,7 +54,8 @@ const FAULTS: std::ops::Range<Duration> = millis(10_000, 50_000);
 const BETWEEN: Duration = Duration::from_secs(8);
 /// The time for which clients are offered the incomplete set of policies.
 const TEMPTED: Duration = Duration::from_secs(25);
-/// The time in which the next leader must deliver the alert. It is shorter than the delay of followers' reminders.
+/// The time in which the next leader must deliver the alert if the clocks agree. It is shorter than the delay of
+/// followers' reminders.
 const BEFORE_REMINDERS: Duration = Duration::from_secs(45);
 const DEADLINE: Duration = Duration::from_secs(1800);
 

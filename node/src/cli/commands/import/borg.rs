@@ -35,10 +35,11 @@ const SOURCES_MAX: usize = 64;
 const BROKEN_FILE_REASON: &str = "Borg has lost some of its data, and exports zeros in its place";
 /// The options of `borg create` whose value is no source. The value of another option counts as one, which at worst
 /// keeps more archives.
-const OPTIONS_WITH_VALUE: &str = "-e --exclude --exclude-from --exclude-if-present --pattern --patterns-from --filter \
-    --files-cache --stdin-name --stdin-user --stdin-group --stdin-mode --comment --timestamp -c --checkpoint-interval \
-    --chunker-params -C --compression --lock-wait --umask --remote-path --remote-ratelimit --upload-ratelimit \
-    --upload-buffer --rsh";
+const OPTIONS_WITH_VALUE: &str = "-e --exclude --exclude-from --exclude-if-present --filter --files-cache --comment \
+    --timestamp -c --checkpoint-interval --chunker-params -C --compression --lock-wait --umask --remote-path \
+    --remote-ratelimit --upload-ratelimit --upload-buffer --rsh";
+/// The beginnings of the options that take sources from elsewhere. A pattern can add a root.
+const OPTIONS_THAT_HIDE_SOURCES: [&str; 3] = ["--pattern", "--paths-from-", "--content-from-"];
 
 /// Import the archives of a Borg repository.
 ///
@@ -131,15 +132,12 @@ impl BorgArchive {
         without_dates(&self.name, self.start.parse().unwrap_or_default())
     }
 
-    /// Whether the command line shows that the archive is of absolute paths or of a stream. It does not show the paths
-    /// that came from a file or a pipe.
+    /// Whether the command line names all sources of the archive, as absolute paths.
     fn has_only_absolute_sources(&self) -> bool {
-        let has_word = |wanted: &str| self.command_line.iter().any(|word| word == wanted);
-        if !has_word("create") || has_word("--paths-from-command") {
+        let is_created = self.command_line.iter().any(|word| word == "create");
+        let hides_sources = |word: &String| OPTIONS_THAT_HIDE_SOURCES.iter().any(|option| word.starts_with(option));
+        if !is_created || self.command_line.iter().any(hides_sources) {
             return false;
-        }
-        if has_word("--content-from-command") {
-            return true;
         }
 
         let mut sources = Vec::new();
@@ -152,8 +150,7 @@ impl BorgArchive {
             }
         }
         // Borg 1.4 stores only the part of a path after `/./`.
-        let is_absolute = |source: &str| source.starts_with('/') && !source.contains("/./");
-        !sources.is_empty() && sources.iter().all(|source| *source == "-" || is_absolute(source))
+        !sources.is_empty() && sources.iter().all(|source| source.starts_with('/') && !source.contains("/./"))
     }
 }
 
@@ -279,14 +276,13 @@ mod tests {
             serde_json::from_value::<BorgArchive>(listed).unwrap().series()
         };
         let relative = [".", "./", "raw", "/etc ../raw --stats", "--stats raw", "-e cache raw /etc", "/2019/./raw"];
-        let not_shown = ["--paths-from-stdin", "--paths-from-command -- /bin/ls", "--patterns-from /etc/roots"];
-        for arguments in relative.iter().chain(&not_shown) {
+        let lists = ["--paths-from-stdin", "--paths-from-command -- /bin/ls", "--patterns-from=/etc/roots /etc"];
+        let streams = ["-", "/etc -", "--content-from-command -- /bin/tar -c ."];
+        for arguments in relative.iter().chain(&lists).chain(&streams) {
             assert_eq!(series(arguments), "photos-2019", "{arguments}");
         }
-        let absolute = ["/photos", "/photos /etc --exclude cache", "--stats -C zstd /photos"];
-        let streams = ["-", "--stdin-name shop.sql -", "--content-from-command -- pg_dump shop"];
-        for arguments in absolute.iter().chain(&streams) {
-            assert_eq!(series(arguments), "photos-*", "{arguments}");
+        for absolute in ["/photos", "/photos /etc --exclude cache", "--stats -C zstd /photos"] {
+            assert_eq!(series(absolute), "photos-*", "{absolute}");
         }
     }
 
