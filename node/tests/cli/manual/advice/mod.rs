@@ -123,6 +123,8 @@ fn every_flag_that_a_message_names_exists() {
     let mut texts = texts::messages();
     // This module writes a shell script of other programs' commands.
     texts.retain(|text| !text.origin.starts_with("node/host/src/disk_layout/"));
+    // This one recognizes the options of Borg.
+    texts.retain(|text| !(text.origin.contains("import/borg.rs") && text.content.starts_with('-')));
     let wrong = report(&texts, |text| checker.wrong_flags(text));
     assert!(
         wrong.is_empty(),
