@@ -25,6 +25,7 @@
 //! - Level 12: an admin's statement can list purged snapshots again. The ledger keeps an escrow box of each algorithm.
 //!   The audit trail names the person for whom a key has signed. A suspect pack that a reindex has skipped is indexed
 //!   when it returns.
+//! - Level 13: retention keeps the last snapshot without torn files.
 
 use std::fmt;
 
@@ -88,6 +89,8 @@ pub const PERSON_CLAIMS: u8 = 12;
 pub const SPLIT_CHUNKS: u8 = 12;
 /// The level from which the return of a suspect pack that a reindex may have skipped requests another reindex.
 pub const RETURNED_PACKS: u8 = 12;
+/// The level from which retention keeps the last snapshot without torn files.
+pub const TORN_SNAPSHOTS: u8 = 13;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,7 +103,7 @@ pub struct ClusterVersions {
 
 impl ClusterVersions {
     /// Those of this program.
-    pub const OWN: Self = Self { first: FIRST, last: RELISTING };
+    pub const OWN: Self = Self { first: FIRST, last: TORN_SNAPSHOTS };
 
     /// Whether this level is one of them.
     pub const fn supports(&self, level: u8) -> bool {
