@@ -15,7 +15,7 @@ use std::{any::Any, collections::BTreeSet, io, ops::Range, sync::Arc};
 use protocol::{
     codec::blob::Blob,
     format::reading::Reading,
-    path::{OsStr, OsString, Path},
+    path::{OsStr, OsString, Path, PathBuf},
     system::System,
     time::UnixMillis,
 };
@@ -356,6 +356,16 @@ pub const UNFINISHED_FILE_MODE: u32 = 0o1600;
 /// The mode of an unfinished directory. The sticky bit has no effect, because only the owner may write.
 pub const UNFINISHED_DIRECTORY_MODE: u32 = 0o1700;
 
+/// The work that is left to a walk when the online copies have ended.
+#[derive(Debug, Default)]
+pub struct OnlineCopyEnd {
+    /// The directories that must be listed once more. The walk reads their new and changed files and their new
+    /// subdirectories, and keeps their other subdirectories as they were read.
+    pub revisit: Vec<PathBuf>,
+    /// The paths whose copy is not consistent, each with the reason of its problem.
+    pub problems: Vec<(PathBuf, String)>,
+}
+
 /// The file systems of the machine.
 pub trait Files: Send + Sync {
     /// Opens the directory at a user-supplied path, following symbolic links.
@@ -384,6 +394,16 @@ pub trait Files: Send + Sync {
     /// invalid or a required one is missing.
     fn confirm_readings(&self) -> Result<Vec<Reading>, String> {
         Ok(Vec::new())
+    }
+
+    /// Whether a path is part of an online copy: its program repairs whatever changes during the walk, as a database
+    /// does from its log. Such changes are no problem, and cause no second reading.
+    fn is_in_online_copy(&self, _path: &Path) -> bool {
+        false
+    }
+    /// Ends the online copies. A walk calls this once, when it has read everything for the first time.
+    fn end_online_copies(&self) -> OnlineCopyEnd {
+        OnlineCopyEnd::default()
     }
 
     /// The user that this process runs as, if that is known.
