@@ -31,6 +31,15 @@ impl FileProblems {
         }
     }
 
+    /// Takes back the problem of a torn file.
+    pub(crate) fn withdraw_torn(&mut self, path: &Path) {
+        let path = path.to_string_lossy();
+        self.count = self.count.saturating_sub(1);
+        if let Some(index) = self.listed.iter().position(|problem| problem.is_torn() && problem.path == path) {
+            self.listed.remove(index);
+        }
+    }
+
     /// The problems that fit in a manifest.
     pub(crate) fn for_manifest(&self) -> Vec<PathProblem> {
         let mut bytes_left = BYTES_IN_MANIFEST;

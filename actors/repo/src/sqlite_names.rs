@@ -11,3 +11,8 @@ pub const WAL_INDEX: &str = "-shm";
 pub const JOURNALS: [&str; 2] = [ROLLBACK_JOURNAL, WAL];
 /// All files that belong to a database, and that corrupt another version of it.
 pub const ALL: [&str; 3] = [WAL, ROLLBACK_JOURNAL, WAL_INDEX];
+
+/// The name of the database to which a file of this name would belong.
+pub fn database_of(name: &[u8]) -> Option<&[u8]> {
+    ALL.iter().find_map(|suffix| name.strip_suffix(suffix.as_bytes()))
+}

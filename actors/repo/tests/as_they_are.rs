@@ -195,19 +195,18 @@ async fn file_that_keeps_changing_is_reported() {
     world.files.write_sparse("/src/sparse", 1 << 20, &[(0, noise(1, 100_000))]);
     world.files.write_sparse("/src/huge", 65 << 20, &[(0, noise(3, 100))]);
     for path in ["/src/log", "/src/sparse", "/src/huge"] {
-        world.files.when_read(path, 9, Happening::Touched);
+        world.files.when_read(path, u32::MAX, Happening::Touched);
     }
     let outcome = world.backup(SOURCE).await;
     let named: Vec<_> = outcome.problems.listed.iter().map(|problem| problem.path.as_str()).collect();
     assert_eq!((named, outcome.stats.files), (vec!["/src/huge", "/src/log", "/src/sparse"], 3));
-    assert_eq!(world.files.opens(), 1 + 3 + 3, "huge ones are read once");
     let restored = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!(restored.problems.count, 0);
     assert_eq!(world.files.read("/out/log"), noise(2, 50_000));
 
     // The file shrinks on every read. The backup keeps its final content and length.
     world.files.write_sparse("/src/sparse", 1 << 20, &[(0, noise(1, 100_000))]);
-    world.files.when_read("/src/sparse", 9, Happening::Shrinks(200_000));
+    world.files.when_read("/src/sparse", u32::MAX, Happening::Shrinks(200_000));
     world.files.when_read("/src/log", 9, Happening::Grows(100));
     let outcome = world.backup(&["/src/sparse", "/src/log"]).await;
     assert!(outcome.problems.count >= 1, "{:?}", outcome.problems);

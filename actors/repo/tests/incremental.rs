@@ -245,13 +245,14 @@ async fn files_that_cannot_be_read_are_named_and_no_more() {
     world.files.deny("/src/f3");
     world.files.dir("/src/locked");
     world.files.deny("/src/locked");
-    world.files.when_read("/src/f5", 3, Happening::Touched);
+    world.files.when_read("/src/f5", u32::MAX, Happening::Touched);
     let outcome = world.backup(&["/src", "/missing"]).await;
     let named: Vec<_> = outcome.problems.listed.iter().map(|problem| problem.path.as_str()).collect();
     // The walk is in order of names.
     assert_eq!(named, ["/missing", "/src/f3", "/src/f5", "/src/locked"]);
     assert_eq!((outcome.problems.count, outcome.stats.problems, outcome.stats.files), (4, 4, 9));
     // A file that changed during the read is read again by the next backup.
+    world.files.when_read("/src/f5", 0, Happening::Touched);
     let opens = world.files.opens();
     world.backup(SOURCE).await;
     assert_eq!(world.files.opens() - opens, 2, "the denied one and the one that changed");

@@ -45,8 +45,10 @@ async fn large_busy_file_is_read_once_and_its_restore_warns() {
     world.files.write("/src/quiet/note", "text");
     world.files.write_sparse("/src/database", 9 << 20, &[(0, noise(1, 100_000))]);
     let now = (world.context.clock.now().0 / 1000).cast_signed();
-    world.files.change("/src/database", |metadata| metadata.ctime.secs = now + 3600);
-    world.files.when_read("/src/database", u32::MAX, Happening::Touched);
+    // The file is never seen to pause, because its change time lies behind all rounds.
+    world.files.change("/src/database", |metadata| metadata.ctime.secs = now + 50);
+    let write = Happening::Runs(|files| files.change("/src/database", |metadata| metadata.mtime.secs += 1));
+    world.files.when_read("/src/database", u32::MAX, write);
     assert_eq!(world.backup(&["/src"]).await.problems.count, 1);
     assert_eq!(world.files.opens(), 2);
     let torn = world.restore(Some("/src"), "/all").await.unwrap().torn_files;
@@ -66,7 +68,7 @@ async fn change_during_the_scan_of_mappings_does_not_tear_a_file() {
 }
 
 /// Rules with these settings for the whole machine.
-fn machine_wide(rules: BackupRules) -> BackupRules {
+pub fn machine_wide(rules: BackupRules) -> BackupRules {
     BackupRules { path_rules: vec![("/".into(), rules)], ..BackupRules::default() }
 }
 
@@ -75,7 +77,7 @@ async fn allowed_inconsistency_is_not_reported_and_the_file_is_read_again() {
     let mut world = World::new();
     for path in ["/src/metrics/a", "/src/metrics/ledger", "/src/other"] {
         world.files.write(path, "text");
-        world.files.when_read(path, 3, Happening::Touched);
+        world.files.when_read(path, u32::MAX, Happening::Touched);
     }
     let allow_inconsistent = vec!["/src/metrics".into(), "!ledger".into()];
     let rules = machine_wide(BackupRules { allow_inconsistent, ..BackupRules::default() });

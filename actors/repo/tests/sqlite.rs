@@ -73,7 +73,7 @@ fn write_database(files: &MemoryFiles, generation: u8) {
 
 /// A checkpoint, after which the WAL starts anew.
 fn reset(files: &MemoryFiles) {
-    let next = generation(files, WAL) + 1;
+    let next = generation(files, WAL).wrapping_add(1);
     write_database(files, next);
     files.write(WAL, content(WAL_MAGIC, next));
 }
@@ -212,15 +212,12 @@ async fn idle_database_and_wal_are_reused_together() {
 async fn wal_that_is_too_long_for_memory_is_checked_after_it_was_read() {
     let grow = Happening::Runs(|files| files.write_sparse(WAL, HUGE + 100, &[(0, content(WAL_MAGIC, 1))]));
     let restart = Happening::Runs(|files| files.write_sparse(WAL, HUGE, &[(0, content(WAL_MAGIC, 2))]));
-    for (happening, is_sound) in [(grow, true), (restart, false)] {
+    for (happening, wal_generation) in [(grow, 1), (restart, 2)] {
         let mut world = closed_world();
         world.files.write_sparse(WAL, HUGE, &[(0, content(WAL_MAGIC, 1))]);
         world.files.when_read(BETWEEN, 1, happening);
-        if is_sound {
-            back_up_well(&mut world).await;
-        } else {
-            assert_reported(&world.backup(SOURCE).await);
-        }
+        back_up_well(&mut world).await;
+        assert_eq!(restored(&world, WAL).await, (1, Some(wal_generation)));
     }
 }
 
@@ -269,12 +266,8 @@ async fn commit_within_one_timestamp_tick_is_detected() {
         // The journal is read after the database.
         let write = Happening::Runs(|files| files.store(DATABASE, 0, &content(DATABASE_MAGIC, 2)));
         world.files.when_read(JOURNAL, 1, write);
-        if is_huge {
-            assert_reported(&world.backup(SOURCE).await);
-        } else {
-            back_up_well(&mut world).await;
-            assert_eq!(restored(&world, JOURNAL).await, (2, Some(2)));
-        }
+        back_up_well(&mut world).await;
+        assert_eq!(restored(&world, JOURNAL).await, (2, Some(2)));
     }
 }
 

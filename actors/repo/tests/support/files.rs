@@ -102,10 +102,6 @@ pub enum Happening {
     Breaks,
     /// Another file is written anew in place: as many bytes, each another one.
     Rewrites(&'static str),
-    /// A directory that is not open gets another path.
-    Moves(&'static str, &'static str),
-    /// A directory that is not open is deleted with its contents.
-    Deletes(&'static str),
     /// Another program runs, and may change any file.
     Runs(fn(&MemoryFiles)),
 }
@@ -235,6 +231,16 @@ impl MemoryFiles {
 
     pub fn unlink(&self, path: impl AsRef<Path>) {
         self.remove(path.as_ref()).unwrap();
+    }
+
+    /// Gives an entry another path, with everything below it, or deletes it.
+    pub fn relocate(&self, from: &str, to: Option<&str>) {
+        let mut tree = self.tree.lock().unwrap();
+        let subtree: Vec<_> = tree.names.extract_if(.., |path, _| path.starts_with(from)).collect();
+        if let Some(to) = to {
+            let moved = |path: PathBuf| Path::new(to).iter().chain(path.strip_prefix(from).unwrap()).collect();
+            tree.names.extend(subtree.into_iter().map(|(path, inode)| (moved(path), inode)));
+        }
     }
 
     pub fn change(&self, path: impl AsRef<Path>, change: impl FnOnce(&mut Metadata)) {
@@ -435,14 +441,6 @@ impl Reading {
             }
             _ => return Ok(()),
         };
-        if let Happening::Moves(from, _) | Happening::Deletes(from) = happening {
-            let subtree: Vec<_> = tree.names.extract_if(.., |path, _| path.starts_with(from)).collect();
-            if let Happening::Moves(_, to) = happening {
-                let moved = |path: PathBuf| Path::new(to).iter().chain(path.strip_prefix(from).unwrap()).collect();
-                tree.names.extend(subtree.into_iter().map(|(path, inode)| (moved(path), inode)));
-            }
-            return Ok(());
-        }
         if let Happening::Runs(program) = happening {
             drop(tree);
             program(&self.files);
@@ -470,7 +468,6 @@ impl Reading {
             Happening::Runs(_) => {}
             Happening::Shrinks(len) => data.set_len(len),
             Happening::Vanishes => inode.metadata.links -= 1,
-            Happening::Moves(..) | Happening::Deletes(_) => {}
             Happening::Breaks => return Err(io::Error::other("the disk is broken")),
             Happening::Rewrites(_) => {
                 inode.metadata.mtime = now;

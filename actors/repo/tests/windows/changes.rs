@@ -31,12 +31,12 @@ async fn file_with_preserved_times_is_read_again_if_its_usn_differs() {
 async fn usn_shows_a_change_during_the_reading_unless_its_query_fails() {
     let write = Happening::Runs(|files| files.change(at("disk"), |metadata| metadata.usn += 1));
     let fail = Happening::Runs(|files| files.change(at("disk"), |metadata| metadata.usn = 0));
-    for (happening, times, opens, problems) in [(write, 3, 3, 1), (fail, 1, 1, 0)] {
+    for (happening, times, opens) in [(write, 3, 4), (fail, 1, 1)] {
         let mut world = windows_with(&["disk"]);
         set_usn(&world, "disk", 100);
         world.files.when_read(at("disk"), times, happening);
         let outcome = world.backup(&[HOME]).await;
-        assert_eq!((world.files.opens(), outcome.problems.count), (opens, problems));
+        assert_eq!((world.files.opens(), outcome.problems.count), (opens, 0));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Carries the assembly's state from one lease to the next.
 //!
 //! Invariant: a commit closes copies of the open directories, so it does not affect the rest of the backup. A part's
-//! tree has the entries read so far, without the file that is being read.
+//! tree has the entries read so far, without the file that is being read. In a later round it is the previous round's.
 
 use super::*;
 
@@ -19,8 +19,13 @@ impl SnapshotAssembler {
             self.apply_item(WalkItem::LeaveDirectory)?;
         }
         let root = self.open_directories.pop().ok_or_else(|| RepoError::internal("there is no root directory"))?;
-        let root = self.finish_directory(root)?;
-        let unfinished_files_node = self.reference_unfinished_files()?;
+        let mut root = self.finish_directory(root)?;
+        let unfinished_round = self
+            .earlier_root
+            .clone()
+            .filter(|_| !self.is_complete)
+            .map(|earlier| std::mem::replace(&mut root, earlier));
+        let unfinished_files_node = self.reference_unfinished_files(unfinished_round.as_ref())?;
         self.close_pack(PackKind::Data);
         self.close_pack(PackKind::Tree);
 
@@ -54,16 +59,16 @@ impl SnapshotAssembler {
         })
     }
 
-    /// Creates a node that references the chunks of the unfinished file and of imported files. No tree does yet, so a
-    /// prune would otherwise delete them before the next part. Returns `None` if there are no such chunks.
-    fn reference_unfinished_files(&mut self) -> Result<Option<ChunkId>, RepoError> {
+    /// Creates a node that references the chunks of the unfinished file, of imported files and of an unfinished round.
+    /// No tree does yet, so a prune would otherwise delete them before the next part. Returns `None` if there are none.
+    fn reference_unfinished_files(&mut self, unfinished_round: Option<&Entry>) -> Result<Option<ChunkId>, RepoError> {
         if self.is_complete {
             return Ok(None);
         }
         self.reference_imported_files()?;
-        let references = NodeNeeds::of(
-            self.file_pieces.pending_references().chain(self.imported.referenced_pieces.pending_references()),
-        );
+        let files = self.file_pieces.pending_references().chain(self.imported.referenced_pieces.pending_references());
+        let round = unfinished_round.into_iter().flat_map(branches_of).map(|branch| (&branch.node, true));
+        let references = NodeNeeds::of(files.chain(round));
         if references == NodeNeeds::default() {
             return Ok(None);
         }
@@ -89,6 +94,7 @@ impl SnapshotAssembler {
             references.nodes.extend_from_slice(&directory_references.nodes);
             references.chunks.extend_from_slice(&directory_references.chunks);
         }
+        references.nodes.extend(self.earlier_root.iter().flat_map(branches_of).map(|branch| branch.node.id));
         let directory_nodes =
             self.open_directories.iter().flat_map(|directory| directory.branches.pending_references());
         for (reference, is_node) in

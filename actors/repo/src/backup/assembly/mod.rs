@@ -117,6 +117,8 @@ pub struct SnapshotAssembler {
     buffers: Arc<BufferPool>,
     encryptor: ChunkEncryptor,
     open_directories: Vec<UnfinishedDirectory>,
+    /// The root directory of the previous round, from which the current one takes over entries.
+    earlier_root: Option<Entry>,
     /// The pieces of the current file.
     file_pieces: ListBuilder<Piece>,
     /// The small chunks that follow them.
@@ -174,6 +176,7 @@ impl SnapshotAssembler {
             arguments,
             buffers,
             open_directories: vec![UnfinishedDirectory::default()],
+            earlier_root: None,
             file_pieces: ListBuilder::default(),
             small_chunks: None,
             file_looks_encrypted: None,
@@ -198,7 +201,11 @@ impl SnapshotAssembler {
 
     /// Adds the next batch in sequence, and returns the objects that it completed.
     pub fn add_batch(&mut self, batch: EncryptedBatch) -> Result<Vec<FinishedObject>, RepoError> {
-        let EncryptedBatch { ciphertext, chunks, items, items_bytes, problems, mut credit, .. } = batch;
+        let EncryptedBatch { ciphertext, chunks, items, items_bytes, problems, withdrawn_problems, mut credit, .. } =
+            batch;
+        for path in withdrawn_problems {
+            self.problems.withdraw_torn(&path);
+        }
         self.problems.merge(problems);
         // The memory credit for the items follows them into the tree pack, and the rest goes to the data pack.
         if let Some(credit) = credit.split(items_bytes.min(credit.num_permits())) {
@@ -277,6 +284,17 @@ impl SnapshotAssembler {
                 self.volumes = volumes;
                 self.is_complete = false;
             }
+            WalkItem::EndOfRound(root_sender) => {
+                let root =
+                    self.open_directories.pop().ok_or_else(|| RepoError::internal("there is no root directory"))?;
+                self.open_directories.push(UnfinishedDirectory { entry: root.entry.clone(), ..Default::default() });
+                let root = self.finish_directory(root)?;
+                // The reader is gone only if the backup has failed.
+                let _ = root_sender.send(branches_of(&root).to_vec());
+                self.earlier_root = Some(root);
+            }
+            WalkItem::EarlierEntry(entry) => self.add_to_directory(entry)?,
+            WalkItem::Retracted(totals) => totals.subtract_from(&mut self.stats),
             WalkItem::EndOfWalk(volumes, coverage) => {
                 self.volumes = volumes;
                 self.coverage = coverage;
@@ -431,4 +449,9 @@ impl SnapshotAssembler {
         }
         self.finished_objects.push(pack.close(&self.arguments.keys.secrets.index, is_tree_pack));
     }
+}
+
+/// The nodes of a directory.
+fn branches_of(entry: &Entry) -> &[Branch] {
+    if let EntryContent::Directory { content } = &entry.what { content } else { &[] }
 }

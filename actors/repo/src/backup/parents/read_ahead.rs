@@ -129,6 +129,12 @@ impl ParentReadAhead {
         join_all(requests).await;
     }
 
+    /// Decodes one node that is outside the plan, if the cache has it intact.
+    pub async fn read_from_cache(&mut self, branch: &Branch) -> Option<Names> {
+        let encrypted = self.context.cache.node(&branch.node.id.0).await?;
+        self.decode(branch, &CacheAnswer::Encrypted(encrypted))
+    }
+
     fn decode(&mut self, branch: &Branch, cached: &CacheAnswer) -> Option<Names> {
         let CacheAnswer::Encrypted(bytes) = cached else { return None };
         let node = self.decryptor.decrypt_node(&self.context.keys, bytes, &branch.node).ok()?;

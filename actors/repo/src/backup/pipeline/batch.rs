@@ -1,16 +1,23 @@
 //! The pipeline's unit of work: a batch of file contents, with the entries that they belong to.
 //!
 //! Invariant: the batches of a backup are numbered without gaps, and their items,
-//! in that order, are one depth-first walk of the source in the order of names.
+//! in that order, are depth-first walks of the source in the order of names, one for each round.
 
 use std::ops::Range;
 
 use protocol::{
     codec::blob::Blob,
-    format::{chunk::ChunkRef, content::Content, split::SplitDepth, tree::Entry},
+    format::{
+        chunk::ChunkRef,
+        content::Content,
+        manifest::BackupStats,
+        split::SplitDepth,
+        tree::{Directory, Entry, EntryContent},
+    },
+    path::PathBuf,
     replicated::Coverage,
 };
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::{backup::shortfall::UnreadDataCounts, buffers::PooledBuffer, problems::FileProblems};
 
@@ -48,6 +55,12 @@ pub enum WalkItem {
         /// The number of lost or changed previous entries so far in each open directory, from the root down.
         displaced_counts: Vec<u64>,
     },
+    /// The round is complete, and another follows. That needs the content of this one's root directory.
+    EndOfRound(oneshot::Sender<Directory>),
+    /// An entry of the previous round that stays as it is, with everything below it. It has been counted.
+    EarlierEntry(Entry),
+    /// These entries of the previous round have left the snapshot.
+    Retracted(EntryTotals),
     /// The walk is complete. Carries the volumes that it visited.
     EndOfWalk(Vec<Blob>, Coverage),
     /// An entry that is complete as it stands: taken over from the parent, or without content.
@@ -71,6 +84,64 @@ pub enum WalkItem {
     },
     /// The counts of entries skipped since the previous such item.
     Skipped(SkippedCounts),
+}
+
+/// The part that some entries have in the totals of a snapshot.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct EntryTotals {
+    files: u32,
+    unchanged_files: u32,
+    directories: u32,
+    others: u32,
+    bytes: u64,
+}
+
+impl EntryTotals {
+    /// The totals of one entry, without what is below it.
+    pub fn of(entry: &Entry, is_unchanged: bool) -> Self {
+        match entry.what {
+            EntryContent::File { len, .. } => {
+                Self { files: 1, unchanged_files: is_unchanged.into(), bytes: len, ..Self::default() }
+            }
+            EntryContent::Directory { .. } => Self { directories: 1, ..Self::default() },
+            _ => Self { others: 1, ..Self::default() },
+        }
+    }
+
+    /// The totals that the assembly adds for an item.
+    pub fn of_item(item: &WalkItem) -> Self {
+        match item {
+            WalkItem::EnterDirectory(_) => Self { directories: 1, ..Self::default() },
+            WalkItem::HardLink(_) => Self { files: 1, ..Self::default() },
+            WalkItem::ReadFile { entry, .. } => Self::of(entry, false),
+            WalkItem::CompleteEntry { entry, .. } => Self::of(entry, true),
+            _ => Self::default(),
+        }
+    }
+
+    pub fn add(&mut self, other: Self) {
+        self.files = self.files.saturating_add(other.files);
+        self.unchanged_files = self.unchanged_files.saturating_add(other.unchanged_files);
+        self.directories = self.directories.saturating_add(other.directories);
+        self.others = self.others.saturating_add(other.others);
+        self.bytes = self.bytes.saturating_add(other.bytes);
+    }
+
+    pub fn subtract(&mut self, other: Self) {
+        self.files = self.files.saturating_sub(other.files);
+        self.unchanged_files = self.unchanged_files.saturating_sub(other.unchanged_files);
+        self.directories = self.directories.saturating_sub(other.directories);
+        self.others = self.others.saturating_sub(other.others);
+        self.bytes = self.bytes.saturating_sub(other.bytes);
+    }
+
+    pub fn subtract_from(self, stats: &mut BackupStats) {
+        stats.files = stats.files.saturating_sub(self.files.into());
+        stats.files_unchanged = stats.files_unchanged.saturating_sub(self.unchanged_files.into()).min(stats.files);
+        stats.directories = stats.directories.saturating_sub(self.directories.into());
+        stats.others = stats.others.saturating_sub(self.others.into());
+        stats.bytes_source = stats.bytes_source.saturating_sub(self.bytes);
+    }
 }
 
 /// The counts of the names that the walk has not read.
@@ -105,6 +176,8 @@ pub struct PlaintextBatch {
     pub items_bytes: usize,
     /// Read errors that occurred while the batch was filled.
     pub problems: FileProblems,
+    /// The torn files of earlier batches that have been replaced.
+    pub withdrawn_problems: Vec<PathBuf>,
 }
 
 /// A chunk as the reader has cut it.
@@ -164,6 +237,8 @@ pub struct EncryptedBatch {
     pub items_bytes: usize,
     /// Read errors that occurred while the batch was filled.
     pub problems: FileProblems,
+    /// The torn files of earlier batches that have been replaced.
+    pub withdrawn_problems: Vec<PathBuf>,
     /// The memory it takes.
     pub credit: OwnedSemaphorePermit,
 }

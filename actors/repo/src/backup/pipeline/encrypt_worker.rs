@@ -137,8 +137,21 @@ impl EncryptWorkerArguments {
         // The plaintext is not needed any more: its memory goes to the next batch.
         let kept_bytes = (ciphertext.capacity() + items_bytes).min(credit.num_permits());
         credit = credit.split(kept_bytes).ok_or_else(|| RepoError::internal("cannot split the memory budget"))?;
-        let PlaintextBatch { number, is_last, items, problems, .. } = batch;
-        Ok((encryptor, EncryptedBatch { number, is_last, ciphertext, chunks, items, items_bytes, problems, credit }))
+        let PlaintextBatch { number, is_last, items, problems, withdrawn_problems, .. } = batch;
+        Ok((
+            encryptor,
+            EncryptedBatch {
+                number,
+                is_last,
+                ciphertext,
+                chunks,
+                items,
+                items_bytes,
+                problems,
+                withdrawn_problems,
+                credit,
+            },
+        ))
     }
 
     /// Runs one step of the encryption on a blocking thread.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use crate::randomness::{self, SAMPLE_BYTES};
 
 /// The bytes that are examined. They follow the header that most encrypting programs write.
-const EXAMINED_BYTES: Range<usize> = 256..256 + SAMPLE_BYTES;
+pub const EXAMINED_BYTES: Range<usize> = 256..256 + SAMPLE_BYTES;
 
 /// The starts of common formats whose content looks random as well.
 const COMPRESSED_SIGNATURES: [&[u8]; 33] = [
@@ -50,7 +50,7 @@ const COMPRESSED_SIGNATURES: [&[u8]; 33] = [
 
 /// Whether a file that starts with this chunk looks encrypted, which is a sign of ransomware: its bytes look random,
 /// and it lacks the signature of a compressed format. A file that is too short to examine does not count.
-pub(super) fn looks_encrypted(first_chunk: &[u8]) -> bool {
+pub fn looks_encrypted(first_chunk: &[u8]) -> bool {
     let Some(window) = first_chunk.get(EXAMINED_BYTES) else { return false };
     randomness::is_random(window) && !COMPRESSED_SIGNATURES.iter().any(|signature| first_chunk.starts_with(signature))
 }

@@ -10,7 +10,7 @@
 pub(super) mod batch;
 mod batch_encryption;
 mod encrypt_worker;
-mod file_type;
+pub(super) mod file_type;
 pub(super) mod memory;
 pub(super) mod reader;
 mod small_chunks;

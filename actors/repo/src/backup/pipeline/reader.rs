@@ -3,9 +3,15 @@
 use std::sync::Arc;
 
 use futures_util::future::join;
-use protocol::{format::chunk::ChunkRef, ids::LeaseId};
+use protocol::{
+    format::{
+        chunk::ChunkRef,
+        tree::{Branch, Names},
+    },
+    ids::LeaseId,
+};
 use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -21,6 +27,7 @@ use super::{
 use crate::{
     backup::{
         parents::{known_chunks::KnownChunks, read_ahead::ParentReadAhead},
+        resume::checkpoint::lost_data_error,
         scan::{ParentNode, ParentNodeRequest, SourceScanner, WalkStep},
     },
     context::RepoContext,
@@ -77,6 +84,9 @@ pub struct ReaderState {
     encrypt_workers: WorkerPool<EncryptRequest>,
     /// One permit for each worker. A longer queue would only take more buffers.
     worker_slots: Arc<Semaphore>,
+    /// Whether the index resolves the nodes of the walk's previous round.
+    is_earlier_round_indexed: bool,
+    writer: ActorRef<WriterMessage>,
     supervisor: ActorRef<BackupSupervisorMessage>,
 }
 
@@ -138,6 +148,8 @@ impl Actor for BackupReader {
             part_limits,
             batch_credit: None,
             encrypt_workers,
+            is_earlier_round_indexed: false,
+            writer,
             supervisor,
         })
     }
@@ -190,6 +202,17 @@ impl ReaderState {
         let has_more = match step {
             WalkStep::NeedsParentNode(request) => {
                 self.supply_parent_node(&mut scanner, request).await?;
+                true
+            }
+            WalkStep::NeedsEarlierNode(branch) => {
+                if let Some(names) = self.read_earlier_node(&branch).await? {
+                    scanner.supply_earlier_node(names);
+                }
+                true
+            }
+            WalkStep::AwaitsNextRound => {
+                scanner.wait_for_next_round().await?;
+                self.is_earlier_round_indexed = false;
                 true
             }
             WalkStep::Failed(error) => return Err(error),
@@ -257,6 +280,28 @@ impl ReaderState {
         }
         scanner.supply_parent_node(node);
         Ok(())
+    }
+
+    /// Reads a node of the tree that the walk's previous round has made. If the cache lacks it, it must be uploaded and
+    /// indexed first. Returns `None` if the part ends before that.
+    async fn read_earlier_node(&mut self, branch: &Branch) -> Result<Option<Names>, RepoError> {
+        if let Some(names) = self.read_ahead.read_from_cache(branch).await {
+            return Ok(Some(names));
+        }
+        if !self.is_earlier_round_indexed {
+            let (sender, indexed) = oneshot::channel();
+            let stopped = || RepoError::internal("the backup's writer has stopped");
+            self.writer.send_message(WriterMessage::IndexAll(sender)).map_err(|_| stopped())?;
+            let Some(answer) = self.part_limits.end_part.run_until_cancelled(indexed).await else { return Ok(None) };
+            answer.map_err(|_| stopped())?;
+            self.is_earlier_round_indexed = true;
+        }
+        match self.tree_reader.node_names(branch).await {
+            Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {
+                Err(lost_data_error())
+            }
+            result => result.map(Some),
+        }
     }
 
     /// Records a node of the parent, which need not be stored again if it comes out the same.

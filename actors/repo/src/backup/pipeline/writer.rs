@@ -20,6 +20,7 @@ use protocol::{
     path::{OsString, Path},
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
+use tokio::sync::oneshot;
 
 use super::{
     batch::EncryptedBatch,
@@ -64,6 +65,8 @@ pub enum WriterMessage {
     PackSplit,
     /// An upload failed because the lease has ended.
     LeaseEnded(FinishedObject, RepoError),
+    /// Asks for an answer once the index resolves everything that has been assembled.
+    IndexAll(oneshot::Sender<()>),
 }
 
 pub struct WriterArguments {
@@ -117,6 +120,8 @@ pub struct WriterState {
     /// Whether the last batch has come.
     has_last_batch: bool,
     commit_input: Option<CommitInput>,
+    /// The reader, while it waits for everything to be indexed.
+    index_waiter: Option<oneshot::Sender<()>>,
     /// The error that ended the lease. Objects then collect for the next lease.
     lease_end_error: Option<RepoError>,
     unstored_objects: Vec<FinishedObject>,
@@ -188,6 +193,7 @@ impl Actor for BackupWriter {
             uncommitted_packs: adopted.packs,
             has_last_batch: false,
             commit_input: None,
+            index_waiter: None,
             lease_end_error: None,
             unstored_objects: Vec::new(),
         };
@@ -212,6 +218,11 @@ impl Actor for BackupWriter {
                 }
             }
             WriterMessage::Uploaded(stored) => state.record_uploaded(stored)?,
+            WriterMessage::IndexAll(waiter) => {
+                state.index_waiter = Some(waiter);
+                let open_packs = state.assembly.as_mut().map(SnapshotAssembler::close_open_packs).unwrap_or_default();
+                state.upload_all(open_packs)?;
+            }
             WriterMessage::PackSplit => state.uploads_in_flight += 1,
             WriterMessage::LeaseEnded(object, error) => {
                 state.uploads_in_flight -= 1;
@@ -245,9 +256,15 @@ impl WriterState {
         if self.lease_end_error.is_some() {
             return Ok(());
         }
-        if self.commit_input.is_some() && self.uploads_in_flight == 0 {
-            // Everything is uploaded. The commit follows once every pack is in an index segment.
-            if self.unindexed_packs.is_empty() { self.write_commit().await } else { self.upload_segment().await }
+        if (self.commit_input.is_some() || self.index_waiter.is_some()) && self.uploads_in_flight == 0 {
+            // Everything is uploaded. The commit or the answer follows once every pack is in an index segment.
+            if !self.unindexed_packs.is_empty() {
+                return self.upload_segment().await;
+            }
+            if let Some(waiter) = self.index_waiter.take() {
+                let _ = waiter.send(());
+            }
+            self.write_commit().await
         } else if self.unindexed_rows >= segments::rows_max() {
             self.upload_segment().await
         } else {
@@ -341,7 +358,7 @@ impl WriterState {
         }
         // End the part early enough that the data in flight still fits in this commit.
         let expected_segments = self.adopted_segment_count + self.rows_total / segments::rows_max();
-        if expected_segments >= limits::PARTIAL_COMMIT_SEGMENTS {
+        if expected_segments.max(self.segments.len()) >= limits::PARTIAL_COMMIT_SEGMENTS {
             self.run.end_part.cancel();
         }
         Ok(())

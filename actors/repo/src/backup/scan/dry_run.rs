@@ -106,8 +106,8 @@ pub async fn dry_run(
                         }
                     })
                 }
-                (WalkStep::NeedsParentNode(_), None) => {
-                    return Err(RepoError::internal("a dry run asked for a parent snapshot"));
+                (WalkStep::NeedsParentNode(_) | WalkStep::NeedsEarlierNode(_) | WalkStep::AwaitsNextRound, _) => {
+                    return Err(RepoError::internal("a dry run asked for a tree that it lacks"));
                 }
                 (WalkStep::Failed(error), _) => return Err(error),
             }

@@ -3,6 +3,8 @@
 //! It blocks, so it runs one step at a time on `Blocking`, and keeps its state between steps and leases. When it needs
 //! a node of the parent snapshot, it returns a request and resumes once that is supplied.
 //!
+//! The first round reads all sources. `revisit` adds rounds through the directories that changed meanwhile.
+//!
 //! `scanner` has the control flow. Every other folder has a part of the walk's state, and cannot see the scanner: its
 //! functions touch only that part and their arguments.
 //!
@@ -19,6 +21,7 @@ mod file;
 mod imported;
 mod output;
 mod prefetch;
+mod revisit;
 mod scanner;
 mod sqlite;
 
@@ -46,6 +49,10 @@ pub enum WalkStep {
     Batch(PlaintextBatch),
     /// Something must be supplied before the next step.
     NeedsParentNode(ParentNodeRequest),
+    /// A node of the tree that the previous round has stored must be supplied before the next step.
+    NeedsEarlierNode(Branch),
+    /// The reader must await [`SourceScanner::wait_for_next_round`] before the next step.
+    AwaitsNextRound,
     /// Reading a stream failed, which ends the backup.
     Failed(RepoError),
 }

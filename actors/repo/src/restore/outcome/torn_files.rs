@@ -11,7 +11,12 @@ use crate::{
 pub fn selected_paths(problems: &[PathProblem], start: Option<&Path>, selector: &RestoreSelector) -> Vec<PathBuf> {
     let start = start.unwrap_or(Path::new("/")).to_string_lossy();
     let torn = problems.iter().filter(|problem| problem.is_torn()).map(|problem| PathBuf::from(&problem.path));
-    torn.filter(|path| path.strip_prefix(&*start).is_ok_and(|below| is_file_selected(below, selector))).collect()
+    let is_selected = |path: &PathBuf| match path.strip_prefix(&*start) {
+        Ok(below) => is_file_selected(below, selector),
+        // The restore may start inside a torn directory.
+        Err(_) => Path::new(&*start).starts_with(path),
+    };
+    torn.filter(is_selected).collect()
 }
 
 /// Whether the restore selects a file, given its path below the start.

@@ -13,12 +13,13 @@ use protocol::{
     path::{OsStr, OsStrExt as _},
 };
 
-use super::{moved_directories::MoveWatch, omissions::OmittedNames};
+use super::omissions::OmittedNames;
 use crate::{
     backup::{
         parents::cursor::ParentCursor,
         scan::{
             file::open_file::OpenSourceFile,
+            revisit::{earlier::EarlierVersion, tree::DirectoryId, visit::DirectoryVisit},
             sqlite::{journal_files::is_journal_name, kept_databases::DirectoryDatabases},
         },
         sources::plan::SourceTree,
@@ -55,8 +56,11 @@ pub struct ScanFrame {
     pub data_dir: Option<DataDir>,
     /// The last name that was taken from the parents rather than from a listing.
     pub last_parent_name: Blob,
-    /// `None` unless the walk visits its whole listing.
-    pub move_watch: Option<MoveWatch>,
+    /// Its place among the directories that later rounds can return to.
+    pub id: DirectoryId,
+    pub visit: DirectoryVisit,
+    /// Present if a previous round has stored it.
+    pub earlier: Option<Box<EarlierVersion>>,
     /// The journals that were pinned with their databases and have not had their turn. `None` if one did not exist.
     pub pinned_journals: BTreeMap<Blob, Option<OpenSourceFile>>,
 }
@@ -92,13 +96,19 @@ impl ScanFrame {
             databases: DirectoryDatabases::default(),
             data_dir: None,
             last_parent_name: Blob::default(),
-            move_watch: None,
+            id: DirectoryId::ROOT,
+            visit: DirectoryVisit::default(),
+            earlier: None,
             pinned_journals: BTreeMap::new(),
         }
     }
 
     /// The number of the oldest parent's entries that are gone or were read again, as far as its nodes have been read.
+    /// A later round counts only those that it has displaced itself.
     pub fn displaced_entries(&self) -> u64 {
+        if let Some(earlier) = &self.earlier {
+            return earlier.displaced_count;
+        }
         self.parent_cursor.oldest_entries_read().saturating_sub(self.retained_entries)
     }
 
@@ -170,20 +180,6 @@ impl PendingNames {
     /// The names that are still to be visited and that are sources or lead to one.
     pub fn source_names(&self) -> impl Iterator<Item = &Blob> {
         self.named_sources.keys()
-    }
-
-    /// Whether the walk has already come to this name, or to a later one.
-    pub fn is_past(&self, name: &OsStr) -> bool {
-        let last = self.next_index.checked_sub(1).and_then(|last| self.names.get(last));
-        last.is_some_and(|last| name.as_bytes() <= last.as_bytes())
-    }
-
-    /// Adds directories that the listing lacked. The walk must not be past any of them.
-    pub fn add_directories(&mut self, names: &Names) {
-        let listing = Arc::make_mut(&mut self.names);
-        let is_directory = true;
-        let _ = names.iter().all(|name| listing.push_listed(name, is_directory));
-        listing.sort();
     }
 
     /// Advances past `name`, which must be the next one, and returns its part of the source tree, if any.

@@ -4,7 +4,6 @@
 
 pub(super) mod frame;
 pub(super) mod locked;
-pub(super) mod moved_directories;
 pub(super) mod omissions;
 
 use std::{io, sync::Arc};
@@ -280,7 +279,7 @@ impl DirectoryStack {
     }
 
     /// Whether the device of a file in the current directory keeps its inode numbers when it is mounted again.
-    fn has_stable_inodes(&mut self, device: u64) -> bool {
+    pub fn has_stable_inodes(&mut self, device: u64) -> bool {
         if let Some((cached_device, is_stable)) = self.inode_stability
             && cached_device == device
         {
@@ -289,10 +288,8 @@ impl DirectoryStack {
         // If in doubt, compare inode numbers: at worst an unchanged file is read again.
         let Ok(current_dir) = self.current_dir() else { return true };
         // The file may be a mount point itself, so that its directory cannot answer for it.
-        if !current_dir.metadata().is_ok_and(|metadata| metadata.device == device) {
-            return true;
-        }
-        let is_stable = current_dir.has_stable_inodes();
+        let is_stable =
+            !current_dir.metadata().is_ok_and(|metadata| metadata.device == device) || current_dir.has_stable_inodes();
         self.inode_stability = Some((device, is_stable));
         is_stable
     }

@@ -6,6 +6,7 @@
 pub(super) mod dropped_paths;
 mod excluded_sources;
 pub(super) mod listing;
+pub(super) mod pattern_scope;
 mod skeletons;
 
 use std::{cell::LazyCell, sync::Arc};

@@ -1,8 +1,8 @@
-//! Verifies that a file that grew while it was read, such as a log, was only appended to.
+//! Verifies by a second reading that the stored content of a file is what its start was at one moment.
 //!
-//! Growth alone proves nothing, because a database grows and is rewritten at the same time. The bytes are therefore
-//! hashed while they are read, and read once more afterwards. If both readings agree, the stored content is exactly
-//! what the start of the file was between them.
+//! That is needed for a file that grew while it was read, because a database grows and is rewritten at the same time,
+//! and for one whose timestamps may hide a write. The bytes are hashed while they are read, and read once more
+//! afterwards. If both readings agree, the stored content is exactly what the start of the file was between them.
 
 use std::io;
 
@@ -33,12 +33,33 @@ impl FirstReadingHash {
             && io::copy(&mut io::Read::take(io::repeat(0), len), &mut self.hasher).is_ok()
     }
 
-    /// Starts the second reading.
+    pub fn finish(&self) -> ContentHash {
+        ContentHash { hash: self.hasher.finalize(), len: self.hasher.count() }
+    }
+}
+
+/// The hash and the length of a whole reading.
+#[derive(Clone, Copy)]
+pub struct ContentHash {
+    hash: blake3::Hash,
+    len: u64,
+}
+
+impl ContentHash {
     pub fn start_second_reading(&self, file: &mut dyn SourceFile) -> SecondReading {
         file.seek(0);
-        let first_hash = self.hasher.finalize();
-        let remaining_bytes = self.hasher.count();
-        SecondReading { first_hash, remaining_bytes, hasher: blake3::Hasher::new(), buffer: vec![0; STEP_BYTES] }
+        let buffer = vec![0; usize::try_from(self.len).unwrap_or(STEP_BYTES).min(STEP_BYTES)];
+        SecondReading { first_hash: self.hash, remaining_bytes: self.len, hasher: blake3::Hasher::new(), buffer }
+    }
+
+    /// Whether a file still starts with the bytes of the reading.
+    pub fn matches(&self, file: &mut dyn SourceFile) -> bool {
+        let mut reading = self.start_second_reading(file);
+        loop {
+            if let Some(readings_agree) = reading.step(file) {
+                return readings_agree;
+            }
+        }
     }
 }
 

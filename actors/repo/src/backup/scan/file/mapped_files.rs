@@ -15,17 +15,34 @@
 
 use std::collections::BTreeSet;
 
-use env::{Clock, Files, files::Metadata};
+use env::{
+    Clock, Files,
+    files::{FileTime, Metadata},
+};
 use protocol::time::UnixMillis;
 
 /// A file that changed less than this before it was read may change again within the tick.
 pub const TIMESTAMP_TICK_MS: u64 = 2000;
+/// The tick of a file system that stores fractions of a second. Linux takes them from a clock that lags by up to 10 ms.
+const FINE_TICK_MS: u64 = 20;
+/// A later time comes from a wrong clock, and not from a recent change. A file server's clock may be a little ahead.
+const FUTURE_MS_MAX: u64 = 60_000;
 /// The delay after which holes are reported reliably. ZFS needs 5 s by default.
 const HOLES_RELIABLE_MS: u64 = 60_000;
 /// The delay after which all dirty pages are assumed to be written back.
 const WRITE_BACK_MS: u64 = 3600 * 1000;
 /// The minimum interval between samples of the mappings.
 const RESAMPLE_MS: u64 = 10_000;
+
+/// The chance of writes to a file that leave its timestamps as they are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum HiddenWrites {
+    Impossible,
+    /// Nothing is known of its mappings.
+    Possible,
+    /// It is mapped for writing, or its last change is still within the tick of the clock.
+    Likely,
+}
 
 /// Caches the latest sample of memory mappings.
 #[derive(Default)]
@@ -59,7 +76,7 @@ impl MappedFileCache {
                 age >= RESAMPLE_MS && !is_unchanged_for(metadata, TIMESTAMP_TICK_MS, sample.sampled_at)
             })
         };
-        let needs_sample = timestamps_reliable_by_age(files, metadata, stat_time).is_none()
+        let needs_sample = !is_unchanged_for(metadata, WRITE_BACK_MS, content_time(files, stat_time))
             && self.last_sample.as_ref().is_none_or(is_stale);
         if needs_sample {
             // Take the time first, so that a mapping created during the scan counts as later.
@@ -80,13 +97,29 @@ impl MappedFileCache {
         timestamps_reliable_by_age(files, metadata, stat_time)
             .unwrap_or_else(|| self.last_sample.as_ref().is_some_and(shows_no_mapping))
     }
+
+    /// Whether a file that was just opened can be written to right now without its timestamps showing it.
+    pub fn hidden_writes(&self, metadata: &Metadata, stat_time: UnixMillis, clock: &dyn Clock) -> HiddenWrites {
+        if is_unchanged_for(metadata, WRITE_BACK_MS, stat_time) {
+            return HiddenWrites::Impossible;
+        }
+        let Some(MapsSample { sampled_at, mapped_inodes: Some(mapped) }) = &self.last_sample else {
+            return HiddenWrites::Possible;
+        };
+        if mapped.contains(&metadata.inode) || has_changed_since(metadata, stat_time, clock) {
+            HiddenWrites::Likely
+        } else if has_changed_since(metadata, *sampled_at, clock) {
+            HiddenWrites::Possible
+        } else {
+            HiddenWrites::Impossible
+        }
+    }
 }
 
 /// Whether any later change to a file will show in its timestamps, judging only by the time since its last change.
 /// Returns `None` if that depends on whether a process has it memory-mapped for writing.
 fn timestamps_reliable_by_age(files: &dyn Files, metadata: &Metadata, stat_time: UnixMillis) -> Option<bool> {
-    // A snapshot has the content of its own time, however much later it is read.
-    let content_time = files.snapshot_time().map_or(stat_time, |snapshot_time| snapshot_time.min(stat_time));
+    let content_time = content_time(files, stat_time);
     // Two changes within one clock tick share a timestamp, and ZFS can briefly report new data as a hole.
     let delay_ms = if metadata.allocated < metadata.len { HOLES_RELIABLE_MS } else { TIMESTAMP_TICK_MS };
     if !is_unchanged_for(metadata, delay_ms, content_time) {
@@ -96,8 +129,26 @@ fn timestamps_reliable_by_age(files: &dyn Files, metadata: &Metadata, stat_time:
     is_unchanged_for(metadata, WRITE_BACK_MS, content_time).then_some(true)
 }
 
+/// A snapshot has the content of its own time, however much later it is read.
+fn content_time(files: &dyn Files, stat_time: UnixMillis) -> UnixMillis {
+    files.snapshot_time().map_or(stat_time, |snapshot_time| snapshot_time.min(stat_time))
+}
+
 /// Whether a file last changed at least `delay_ms` before `until`.
 pub fn is_unchanged_for(metadata: &Metadata, delay_ms: u64, until: UnixMillis) -> bool {
-    let changed_ms = i128::from(metadata.ctime.secs) * 1000 + i128::from(metadata.ctime.nanos / 1_000_000);
-    changed_ms + i128::from(delay_ms) <= i128::from(until.0)
+    unix_millis(metadata.ctime) + i128::from(delay_ms) <= i128::from(until.0)
+}
+
+/// Whether the timestamps of an entry allow for a change at or after `time`.
+pub fn has_changed_since(metadata: &Metadata, time: UnixMillis, clock: &dyn Clock) -> bool {
+    // FAT on Windows has no change time.
+    [metadata.ctime, metadata.mtime].into_iter().any(|changed| {
+        let tick_ms = if changed.nanos == 0 { TIMESTAMP_TICK_MS } else { FINE_TICK_MS };
+        let changed_ms = unix_millis(changed);
+        changed_ms + i128::from(tick_ms) > i128::from(time.0) && changed_ms <= i128::from(clock.now().0 + FUTURE_MS_MAX)
+    })
+}
+
+pub fn unix_millis(time: FileTime) -> i128 {
+    i128::from(time.secs) * 1000 + i128::from(time.nanos / 1_000_000)
 }

@@ -1,8 +1,9 @@
 //! The regular file that the walk is at: opening it, reading it into chunks, or reusing its entry from a parent
 //! snapshot, and the tests for whether it has changed.
 
-mod appended;
+pub(super) mod appended;
 pub(super) mod file_copy;
+pub(super) mod frozen_times;
 pub(super) mod hard_links;
 pub(super) mod mapped_files;
 pub(super) mod open_file;

@@ -4,10 +4,15 @@ use std::io;
 
 use env::files::{Metadata, SourceFile};
 use probe::Point;
-use protocol::{codec::blob::Blob, format::content::Content, path::PathBuf};
+use protocol::{
+    codec::blob::Blob,
+    format::{content::Content, tree::Entry},
+    path::PathBuf,
+};
 
 use super::{
-    appended::{FirstReadingHash, SecondReading},
+    appended::{ContentHash, FirstReadingHash, SecondReading},
+    mapped_files::HiddenWrites,
     previous_chunks::PreviousChunks,
 };
 use crate::{
@@ -29,6 +34,9 @@ pub const HOLE_BYTES_MIN: u64 = 64 << 10;
 /// The length, in average chunks, from which a file's chunks may be split. A shorter file has too few lengths to compare.
 const SPLIT_FILE_CHUNKS_MIN: u64 = 2;
 
+/// A longer file whose timestamps may hide a write is not compared again at the end of each round.
+const VERIFIED_BYTES_MAX: u64 = 64 << 20;
+
 /// A file being read.
 pub struct OpenSourceFile {
     pub path: PathBuf,
@@ -45,6 +53,7 @@ pub struct OpenSourceFile {
     pub metadata: Metadata,
     /// Whether any later change will show in its timestamps.
     pub has_reliable_timestamps: bool,
+    pub hidden_writes: HiddenWrites,
     pub bytes_read: u64,
     /// Its chunks in the parents. `None` until they are looked up.
     pub previous_chunks: Option<PreviousChunks>,
@@ -58,8 +67,8 @@ pub struct OpenSourceFile {
     is_before_first_chunk: bool,
     /// The hash of the bytes read so far, if this is the last attempt and the file is expected to change.
     first_hash: Option<Box<FirstReadingHash>>,
-    /// The second reading, once the file has been read and may have changed.
-    second_reading: Option<Box<SecondReading>>,
+    /// The second reading, once the file has been read and may have changed, and the result if it agrees.
+    second_reading: Option<(Box<SecondReading>, ChangeDuringRead)>,
     start_position: BatchPosition,
 }
 
@@ -101,6 +110,7 @@ impl OpenSourceFile {
             next_hole_offset: if has_holes { 0 } else { u64::MAX },
             metadata,
             has_reliable_timestamps,
+            hidden_writes: HiddenWrites::Impossible,
             bytes_read: 0,
             uncut_offset: 0,
             scanned_len: 0,
@@ -145,10 +155,21 @@ impl OpenSourceFile {
         self.first_hash = Some(Box::default());
     }
 
+    pub fn parent_entry(&self) -> Option<&Entry> {
+        self.previous_chunks.as_ref()?.parent_entry()
+    }
+
+    /// The hash of its content, if only that can show whether it has changed by the end of the round.
+    pub fn hash_for_verification(&self) -> Option<ContentHash> {
+        let is_needed = self.hidden_writes == HiddenWrites::Likely && self.bytes_read <= VERIFIED_BYTES_MAX;
+        self.first_hash.as_ref().filter(|_| is_needed).map(|hash| hash.finish())
+    }
+
     /// Starts to compare the file with the hash of its first reading. Returns false if there is no hash.
-    pub fn start_second_reading(&mut self) -> bool {
-        let Some(first_hash) = self.first_hash.take() else { return false };
-        self.second_reading = Some(Box::new(first_hash.start_second_reading(&mut *self.file)));
+    pub fn start_second_reading(&mut self, change_if_equal: ChangeDuringRead) -> bool {
+        let Some(first_hash) = &self.first_hash else { return false };
+        let reading = first_hash.finish().start_second_reading(&mut *self.file);
+        self.second_reading = Some((Box::new(reading), change_if_equal));
         true
     }
 
@@ -158,13 +179,9 @@ impl OpenSourceFile {
 
     /// Compares the next part of the file with its first reading. Returns `None` while more remains.
     pub fn continue_second_reading(&mut self) -> Option<ChangeDuringRead> {
-        let readings_agree = self.second_reading.as_mut()?.step(&mut *self.file)?;
-        Some(match self.sqlite_role {
-            _ if !readings_agree => ChangeDuringRead::Modified,
-            // A database is read twice although its timestamps show no change. Any other file has grown.
-            SqliteRole::Database { .. } => ChangeDuringRead::None,
-            _ => ChangeDuringRead::Harmless,
-        })
+        let (reading, change_if_equal) = self.second_reading.as_mut()?;
+        let readings_agree = reading.step(&mut *self.file)?;
+        Some(if readings_agree { *change_if_equal } else { ChangeDuringRead::Modified })
     }
 
     /// Reads the next bytes into the batch, after skipping a hole.

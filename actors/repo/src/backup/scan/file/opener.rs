@@ -5,7 +5,10 @@ use std::{io, sync::Arc};
 use env::{Clock, Files, files::Metadata};
 use protocol::{codec::blob::Blob, limits, path::Path, time::UnixMillis};
 
-use super::{mapped_files::MappedFileCache, open_file::OpenSourceFile};
+use super::{
+    mapped_files::{HiddenWrites, MappedFileCache},
+    open_file::OpenSourceFile,
+};
 use crate::{
     backup::scan::{directory::DirectoryStack, exclusions::WalkRules, prefetch::latency::LatencyScore},
     paths,
@@ -80,7 +83,15 @@ impl FileOpener {
             return Err(io::Error::other("it exceeds the maximum file size"));
         }
         let has_reliable_timestamps = may_trust_timestamps && self.has_reliable_timestamps(&metadata, stat_time);
-        Ok(OpenSourceFile::new(path.into(), name.clone(), file, metadata, has_reliable_timestamps))
+        let is_live = || stack.current_dir().is_ok_and(|directory| !directory.is_in_snapshot());
+        let hidden_writes = if may_trust_timestamps && !has_reliable_timestamps && is_live() {
+            self.mappings.hidden_writes(&metadata, stat_time, &*self.clock)
+        } else {
+            HiddenWrites::Impossible
+        };
+        let mut open_file = OpenSourceFile::new(path.into(), name.clone(), file, metadata, has_reliable_timestamps);
+        open_file.hidden_writes = hidden_writes;
+        Ok(open_file)
     }
 
     /// Opens a reflink copy of a file, if file system snapshots were asked for and its file system can make one.

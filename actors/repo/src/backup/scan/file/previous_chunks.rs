@@ -44,6 +44,11 @@ impl PreviousChunks {
         Self { cursors: parent_entries.iter().filter_map(cursor_of).collect(), parent_entries, ..Self::default() }
     }
 
+    /// The file's entry in the newest parent that has it.
+    pub fn parent_entry(&self) -> Option<&Entry> {
+        self.parent_entries.first()
+    }
+
     /// The same chunks, from the start of the file.
     pub fn rewound(&self) -> Self {
         Self::new(self.parent_entries.clone())

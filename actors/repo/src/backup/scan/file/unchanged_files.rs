@@ -11,6 +11,8 @@ use protocol::format::{
     tree::{Entry, EntryContent},
 };
 
+use crate::backup::scan::is_file;
+
 /// A parent snapshot's file whose pieces are being checked before its entry is reused.
 pub struct ReuseCheck {
     pub entry: Entry,
@@ -31,10 +33,16 @@ pub enum ReuseReason {
 /// Whether a file's size and times match the entry. The device number is ignored, because on many file systems it
 /// changes with every boot. An entry from before 0.4.0 has no USN and may be stale, so it matches no file that has one.
 pub fn has_same_version(entry: &Entry, metadata: &Metadata) -> bool {
-    let EntryContent::File { len, .. } = entry.what else { return false };
-    !entry.unsettled
-        && entry.is_fully_understood()
-        && len == metadata.len
+    !entry.unsettled && entry.is_fully_understood() && is_file(entry) && has_same_len_and_times(entry, metadata)
+}
+
+/// Whether an entry that this backup has stored is of the same inode, whose size and times have not changed.
+pub fn has_same_times(entry: &Entry, metadata: &Metadata) -> bool {
+    entry.attributes.inode == metadata.inode && has_same_len_and_times(entry, metadata)
+}
+
+fn has_same_len_and_times(entry: &Entry, metadata: &Metadata) -> bool {
+    !matches!(entry.what, EntryContent::File { len, .. } if len != metadata.len)
         && entry.attributes.mtime == metadata.mtime
         && entry.attributes.ctime == metadata.ctime
         && entry.usn() == metadata.usn

@@ -174,5 +174,6 @@ fn empty_batch(number: u64) -> PlaintextBatch {
         items: Vec::new(),
         items_bytes: 0,
         problems: FileProblems::default(),
+        withdrawn_problems: Vec::new(),
     }
 }

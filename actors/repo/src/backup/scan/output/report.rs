@@ -1,25 +1,45 @@
 //! Collects what the walk has to say about the names that it did not store: problems, counts and warnings.
 //!
 //! Problems and counts travel with the next batch, so that a commit has exactly those of the entries in it. Lost
-//! attributes are the exception: each cause is reported once, at the end of the walk.
+//! attributes are the exception: each cause is reported once, at the end of the walk. A later round reports nothing
+//! twice, and withdraws the problem of a torn file that it replaces.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
 
 use env::files::{AttributeFailure, AttributeKind, PartialXattrs, Xattr};
 use protocol::path::{Path, PathBuf};
 
 use super::dry_run::{DryRunListing, DryRunOutcome};
 use crate::{
-    backup::pipeline::batch::{PlaintextBatch, SkippedCounts, WalkItem},
+    backup::{
+        pipeline::batch::{PlaintextBatch, SkippedCounts, WalkItem},
+        scan::revisit::tree::digest,
+    },
     problems::{FileProblems, PathProblem},
     progress::RunProgress,
 };
+
+/// The number of problems of each kind that a later round can recognize. It would count the others twice.
+const REMEMBERED_MAX: usize = 100_000;
 
 /// The reports since the last batch.
 pub struct WalkReport {
     progress: Arc<RunProgress>,
     problems: FileProblems,
+    /// The torn files of earlier batches that are torn no longer.
+    withdrawn: Vec<PathBuf>,
     skipped: SkippedCounts,
+    round: u32,
+    /// Whether an earlier round has counted the names of the current directory.
+    is_repeating: bool,
+    /// The torn files, each with the last round that has reported it.
+    torn_paths: BTreeMap<PathBuf, u32>,
+    /// The digests of the other problems.
+    reported: BTreeSet<u64>,
     /// For each cause of lost attributes, the first entry and the number of others.
     lost_xattrs: BTreeMap<AttributeFailure, (PathBuf, u64)>,
     dry_run: Option<DryRunListing>,
@@ -30,7 +50,12 @@ impl WalkReport {
         Self {
             progress,
             problems: FileProblems::default(),
+            withdrawn: Vec::new(),
             skipped: SkippedCounts::default(),
+            round: 0,
+            is_repeating: false,
+            torn_paths: BTreeMap::new(),
+            reported: BTreeSet::new(),
             lost_xattrs: BTreeMap::new(),
             dry_run,
         }
@@ -42,8 +67,47 @@ impl WalkReport {
 
     /// Records a path that was not backed up properly. Unlike a warning, a problem is stored in the snapshot.
     pub fn add_problem(&mut self, path: &Path, reason: impl Into<String>) {
-        self.problems.add(path, reason);
-        self.progress.problems.add(1);
+        let problem = PathProblem { path: String::new(), reason: reason.into() };
+        let is_known = if problem.is_torn() {
+            self.torn_paths.len() < REMEMBERED_MAX && self.torn_paths.insert(path.into(), self.round).is_some()
+        } else {
+            let problem_digest = digest((path.as_os_str().as_encoded_bytes(), &problem.reason));
+            self.reported.len() < REMEMBERED_MAX && !self.reported.insert(problem_digest)
+        };
+        if self.round == 0 || !is_known {
+            self.problems.add(path, problem.reason);
+            self.progress.problems.add(1);
+        }
+    }
+
+    pub fn is_torn(&self, path: &Path) -> bool {
+        self.torn_paths.contains_key(path)
+    }
+
+    /// Withdraws the problems that earlier rounds have reported for torn files at and below a path.
+    pub fn withdraw_torn(&mut self, path: &Path) {
+        let at_and_below = self.torn_paths.range(path.to_owned()..).take_while(|(torn, _)| torn.starts_with(path));
+        let outdated = at_and_below.filter(|(_, round)| **round < self.round);
+        let outdated: Vec<PathBuf> = outdated.map(|(torn, _)| torn.clone()).collect();
+        for torn in outdated {
+            self.torn_paths.remove(&torn);
+            self.withdrawn.push(torn);
+        }
+    }
+
+    pub fn start_round(&mut self) {
+        self.round += 1;
+    }
+
+    /// Says whether an earlier round has counted the names that follow.
+    pub fn set_repeating(&mut self, is_repeating: bool) {
+        self.is_repeating = is_repeating;
+    }
+
+    fn count(&mut self, change: impl FnOnce(&mut SkippedCounts)) {
+        if !self.is_repeating {
+            change(&mut self.skipped);
+        }
     }
 
     pub fn warn(&self, warning: String) {
@@ -54,7 +118,7 @@ impl WalkReport {
     /// in either case.
     pub fn readable_xattrs(&mut self, path: &Path, read_result: io::Result<Vec<Xattr>>) -> Vec<Xattr> {
         let (xattrs, failure) = PartialXattrs::split(read_result);
-        if let Some(failure) = failure {
+        if let Some(failure) = failure.filter(|failure| !self.is_repeating || !self.lost_xattrs.contains_key(failure)) {
             self.lost_xattrs.entry(failure).and_modify(|(_, others)| *others += 1).or_insert_with(|| (path.into(), 0));
         }
         xattrs
@@ -80,39 +144,40 @@ impl WalkReport {
     }
 
     pub fn count_excluded(&mut self, count: u64) {
-        self.skipped.excluded += count;
+        self.count(|skipped| skipped.excluded += count);
     }
 
     /// Counts names that were deleted after their directory was listed.
     pub fn count_vanished(&mut self, count: u64) {
-        self.skipped.vanished += count;
+        self.count(|skipped| skipped.vanished += count);
     }
 
     pub fn count_cloud_only(&mut self, count: u64) {
-        self.skipped.cloud_only += count;
+        self.count(|skipped| skipped.cloud_only += count);
     }
 
     pub fn count_kept_cloud_file(&mut self) {
-        self.skipped.cloud_kept += 1;
+        self.count(|skipped| skipped.cloud_kept += 1);
     }
 
     /// Counts a problem about a path that an earlier backup has read, and that was not deleted.
     pub fn count_no_longer_backed_up(&mut self) {
-        self.skipped.shortfall.lapsed_paths += 1;
+        self.count(|skipped| skipped.shortfall.lapsed_paths += 1);
     }
 
     pub fn count_kept_unreadable_file(&mut self) {
-        self.skipped.shortfall.kept_files += 1;
+        self.count(|skipped| skipped.shortfall.kept_files += 1);
     }
 
     /// Counts an unread file that the problem of its directory or database covers.
     pub fn count_file_without_own_problem(&mut self) {
-        self.skipped.shortfall.unnamed_files += 1;
+        self.count(|skipped| skipped.shortfall.unnamed_files += 1);
     }
 
     /// Moves the problems and counts into a finished batch.
     pub fn move_into(&mut self, batch: &mut PlaintextBatch) {
         batch.problems = std::mem::take(&mut self.problems);
+        batch.withdrawn_problems = std::mem::take(&mut self.withdrawn);
         if self.skipped != SkippedCounts::default() {
             batch.items.push(WalkItem::Skipped(std::mem::take(&mut self.skipped)));
         }

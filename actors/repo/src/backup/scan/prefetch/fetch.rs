@@ -3,7 +3,7 @@
 //! Invariant: it touches only what the walk would touch, and reports nothing. Errors and special cases are left to the
 //! walk: sources, mount points, and the contents of a directory that has an ignore file or a marker.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 use env::{
     Clock,
@@ -18,14 +18,10 @@ use protocol::{
 use super::latency::LatencyScore;
 use crate::{
     backup::{
-        rules::{
-            matcher::{ExclusionMatcher, WalkedSource},
-            protected::ProtectedIdentities,
-            rule_files::IgnoreFile,
-            tool_data,
-        },
+        rules::{matcher::ExclusionMatcher, protected::ProtectedIdentities, rule_files::IgnoreFile, tool_data},
         scan::{
             directory::OpenedSourceDirectory,
+            exclusions::pattern_scope::PatternScope,
             file::{
                 file_copy::{FileCopy, read_start_and_rewind},
                 is_same_version,
@@ -53,9 +49,7 @@ const FETCHED_BYTES_MAX: u64 = 1 << 20;
 
 /// The state of the walk that a directory shares with its prefetched subdirectories.
 pub struct PrefetchScope {
-    pub sources: Vec<WalkedSource>,
-    /// The nearest first.
-    pub ignore_files: Vec<Arc<IgnoreFile>>,
+    pub patterns: PatternScope,
     pub source_device: u64,
     pub device: u64,
     /// Whether small files are read, because the walk is certain to need their content.
@@ -97,10 +91,9 @@ pub enum PrefetchedDetail {
 }
 
 pub struct ListedDirectory {
+    /// Its metadata is from after the listing.
     pub opened: OpenedSourceDirectory,
     pub names: Names,
-    /// The monotonic time of the listing.
-    pub listed_at: Duration,
     /// Whether its entries are prefetched too.
     pub is_queued: bool,
 }
@@ -214,12 +207,7 @@ impl EntryFetcher {
         let scope = &parent.scope;
         let cached_dir = || parent.directory.stat_cached(name).ok().filter(|cached| cached.kind == Kind::Directory);
         let is_dir = || cached_dir().is_some();
-        let ignore_pattern = scope.ignore_files.iter().find_map(|file| file.deciding_pattern(path, &is_dir));
-        if self
-            .matcher
-            .deciding_pattern(path, &is_dir, &scope.sources, ignore_pattern)
-            .is_some_and(|pattern| !pattern.is_negated)
-        {
+        if scope.patterns.excludes(&self.matcher, path, &is_dir) {
             return false;
         }
         let is_excluded_mount = self.matcher.any_rule_at(path, |rules| rules.one_file_system)
@@ -238,25 +226,25 @@ impl EntryFetcher {
         metadata: &Metadata,
     ) -> Option<PrefetchedDetail> {
         let parent_dir = &*parent.directory;
-        let source = &parent.scope.sources.last()?.path;
+        let source = &parent.scope.patterns.sources.last()?.path;
         if metadata.device != parent.scope.device
             || tool_data::exclusion_reason(&self.matcher, source, parent_dir, path, metadata).is_some()
         {
             return None;
         }
-        let opened = OpenedSourceDirectory::new(parent_dir, name, &self.latency).ok()?;
+        let mut opened = OpenedSourceDirectory::new(parent_dir, name, &self.latency).ok()?;
         // Opening may have triggered an automount.
         if opened.metadata.device != metadata.device {
             return None;
         }
         let names = self.latency.timed_sorted_names(&*opened.directory, NAMES_MAX).ok()?;
-        let listed_at = self.clock.monotonic();
+        opened.metadata = opened.directory.metadata().ok()?;
 
         // These files change the rules for the contents, so the workers wait until the walk has applied them.
         let has_marker = self.matcher.marker_file_names(path).any(|marker| names.contains(marker));
         let has_ignore_file = IgnoreFile::names_in_effect(&self.matcher, path).iter().any(|file| names.contains(file));
         let is_queued = !has_marker && !has_ignore_file && !data_dirs::may_be_data_dir(&names);
-        Some(PrefetchedDetail::Directory(Box::new(ListedDirectory { opened, names, listed_at, is_queued })))
+        Some(PrefetchedDetail::Directory(Box::new(ListedDirectory { opened, names, is_queued })))
     }
 
     /// Opens a file, and has the system fetch its start. Returns `None`, which leaves the file to the walk, if it needs

@@ -9,23 +9,20 @@ pub(super) mod latency;
 mod window;
 mod workers;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use env::{Blocking, Clock};
 use protocol::{path::Path, system::System};
 
 use self::{
-    fetch::{
-        EntryFetcher, ListedDirectory, PATH_BYTES_MAX, PrefetchListing, PrefetchScope, PrefetchedDetail,
-        PrefetchedEntry,
-    },
+    fetch::{EntryFetcher, PATH_BYTES_MAX, PrefetchListing, PrefetchScope, PrefetchedEntry},
     latency::LatencyScore,
     workers::PrefetchWorkers,
 };
-use super::{directory::DirectoryStack, exclusions::WalkRules, file::is_same_version};
-
-/// An older listing is used only if its directory is unchanged, because another may have been moved into it.
-const LISTING_AGE_MAX: Duration = Duration::from_secs(1);
+use super::{
+    directory::DirectoryStack,
+    exclusions::{WalkRules, pattern_scope::PatternScope},
+};
 
 /// Runs the prefetcher while the file system is slow, and tells it which directories the walk will visit.
 pub struct PrefetchControl {
@@ -108,8 +105,7 @@ impl PrefetchControl {
         let scope = PrefetchScope {
             device: frame.prefetch_device?,
             source_device: rules.source_device_at_depth(depth)?,
-            sources: rules.sources_at_depth(depth).to_vec(),
-            ignore_files: rules.ignore_files_at_depth(depth).cloned().collect(),
+            patterns: PatternScope::at_depth(rules, depth),
             // Windows must be asked right after the reading whether a file is in use.
             reads_files: frame.is_new && !self.is_dry_run && stack.system() != System::Windows,
         };
@@ -126,21 +122,7 @@ impl PrefetchControl {
     }
 
     /// The results for the entry that the walk visits next. They are empty if it was not prefetched.
-    pub fn take_results(&self, path: &Path, stack: &DirectoryStack) -> PrefetchedEntry {
-        let Some(prefetcher) = &self.prefetcher else { return PrefetchedEntry::default() };
-        let prefetched = prefetcher.take(path);
-        if let PrefetchedDetail::Directory(listing) = &prefetched.detail
-            && !self.is_listing_current(path, listing, stack)
-        {
-            prefetcher.discard_below(path);
-            return PrefetchedEntry::default();
-        }
-        prefetched
-    }
-
-    /// Whether a prefetched listing may still be used, because it is recent or its directory is unchanged.
-    fn is_listing_current(&self, path: &Path, listing: &ListedDirectory, stack: &DirectoryStack) -> bool {
-        let is_recent = self.clock.monotonic().saturating_sub(listing.listed_at) <= LISTING_AGE_MAX;
-        is_recent || stack.stat_path(path).is_ok_and(|metadata| is_same_version(&metadata, &listing.opened.metadata))
+    pub fn take_results(&self, path: &Path) -> PrefetchedEntry {
+        self.prefetcher.as_ref().map(|prefetcher| prefetcher.take(path)).unwrap_or_default()
     }
 }

@@ -21,7 +21,7 @@ use crate::{
             describe_io_error,
             directory::{
                 CANNOT_BE_OPENED, OpenedSourceDirectory,
-                frame::{PendingNames, ScanFrame},
+                frame::PendingNames,
                 locked::{count_locked_files, is_fscrypt_locked},
             },
             exclusions::{OTHER_FILE_SYSTEM, listing::IncludedNames},
@@ -73,6 +73,7 @@ impl SourceScanner {
         }
 
         let system = self.stack.system();
+        let is_prefetched = prefetched_names.is_some();
         let listing_result = match self.list_included_names(&path, &*directory, &metadata, prefetched_names) {
             Err(error) if error.kind() == io::ErrorKind::NotFound || is_cloud_only(&error) => {
                 return self.handle_unopenable_directory(path, name, source_tree, parent_entries, &error);
@@ -86,6 +87,8 @@ impl SourceScanner {
             Ok(listing) => Ok(listing),
         };
         let is_listed = listing_result.is_ok();
+        // Only the times from after the listing show a name that has left just before it, or during it.
+        let metadata_after = if is_prefetched { None } else { directory.metadata().ok() };
         let IncludedNames { names, has_all_names } = match listing_result {
             Ok(listing) => listing,
             Err(reason) if self.try_keep_previous_directory(&path, &source_tree, &parent_entries, &reason) => return,
@@ -141,7 +144,7 @@ impl SourceScanner {
             self.stack.mark_omissions_unknown();
         }
         if has_all_names {
-            self.moves.watch_current_directory(&metadata, &mut self.stack);
+            self.watch_listing(metadata_after.as_ref().unwrap_or(&metadata));
             // The prefetcher would not know which names in one of Nuthatch's own data directories must not be read.
             if !self.stack.recognize_data_dir() {
                 self.prefetch.allow_in_current_directory(metadata.device, is_queued, &mut self.stack, &self.rules);
@@ -206,10 +209,10 @@ impl SourceScanner {
             return self.coverage.report_missing_sources(sources, &error.to_string(), &mut self.report);
         }
 
-        match self.stack.reason_if_unreadable(&path, error) {
-            Some(reason) if self.try_keep_previous_directory(&path, &source_tree, &parent_entries, &reason) => return,
-            None if sources.is_empty() => self.note_vanished(&name, &parent_entries),
-            _ => {}
+        if let Some(reason) = self.stack.reason_if_unreadable(&path, error)
+            && self.try_keep_previous_directory(&path, &source_tree, &parent_entries, &reason)
+        {
+            return;
         }
         if error.kind() == io::ErrorKind::NotFound && !sources.is_empty() {
             return self.coverage.report_missing_sources(sources, CANNOT_BE_OPENED, &mut self.report);
@@ -278,42 +281,53 @@ impl SourceScanner {
         &mut self,
         path: PathBuf,
         directory: Option<Arc<dyn Directory>>,
-        entry: Entry,
+        mut entry: Entry,
         pending_names: PendingNames,
         parent_entries: Vec<Entry>,
     ) {
+        let parent_id = self.stack.current().filter(|_| !self.report.is_dry_run()).map(|frame| frame.id);
+        let id = parent_id.map(|parent_id| self.revisits.tree.child_or_add(parent_id, &entry.name)).unwrap_or_default();
+        if !self.revisits.is_first_round() {
+            self.note_stored_in_later_round(&entry);
+        }
+        let earlier = self.take_earlier_directory(id, &mut entry);
+
         let variable_len = xattrs_memory_bytes(&entry.xattrs);
         self.store_entry(WalkItem::EnterDirectory(entry), variable_len);
         self.stack.descend(path, directory, pending_names, parent_entries);
+        if let Some(frame) = self.stack.current_mut() {
+            frame.id = id;
+        }
+        self.set_earlier_version(earlier);
     }
 
-    /// Closes the current directory, and adds its counts and omitted names to the batch. After the root, this gives the
-    /// reports that need the whole walk.
+    /// Closes the current directory, and adds its counts and omitted names to the batch. After the root, the round ends.
     pub(super) fn leave_directory(&mut self) {
         self.report_unfound_names();
+        self.end_visit();
+        let Some(frame) = self.stack.pop() else { return };
         // Files that look encrypted count only as far as the directory has lost or changed previous entries.
-        if let Some(count @ 1..) = self.stack.current().map(ScanFrame::displaced_entries) {
+        if let count @ 1.. = frame.displaced_entries() {
             self.batch.add_small_item(WalkItem::DisplacedCount(count));
         }
-        if let Some(count @ 1..) = self.stack.current().map(|frame| frame.cloud_only_count) {
-            self.batch.add_small_item(WalkItem::CloudOnlyCount(count));
-        }
-        if let Some(omissions) = self.stack.pop().and_then(|frame| frame.omitted_names.finish()) {
-            let variable_len = if let Omissions::Names(digests) = &omissions { size_of_val(&digests[..]) } else { 0 };
-            self.batch.add_item(WalkItem::OmittedNames(omissions), variable_len);
+        // A directory that a round only passes through keeps its entry.
+        if frame.earlier.as_ref().is_none_or(|earlier| earlier.is_read_again) {
+            if frame.cloud_only_count > 0 {
+                self.batch.add_small_item(WalkItem::CloudOnlyCount(frame.cloud_only_count));
+            }
+            if let Some(omissions) = frame.omitted_names.finish() {
+                let variable_len =
+                    if let Omissions::Names(digests) = &omissions { size_of_val(&digests[..]) } else { 0 };
+                self.batch.add_item(WalkItem::OmittedNames(omissions), variable_len);
+            }
         }
         self.rules.leave_closed_directories(&self.stack);
 
-        if self.has_finished() {
-            self.rules.warn_of_unmatched_patterns();
-            self.moves.warn_of_vanished_directories(&self.report);
-            self.coverage.finish(self.rules.matcher().rules(), &mut self.report);
-            self.rules.warn_of_excluded_sources();
-            self.dropped_paths.warn_of_newly_excluded(&self.report);
-            self.prefetch.stop();
+        if self.stack.is_empty() {
+            self.end_round();
         } else {
             self.batch.add_small_item(WalkItem::LeaveDirectory);
-            self.report.progress().directories.add(1);
+            self.report.progress().directories.add(u64::from(frame.earlier.is_none()));
         }
     }
 }

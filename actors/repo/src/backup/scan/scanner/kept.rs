@@ -129,6 +129,8 @@ impl SourceScanner {
         keep_reason: KeptDirectoryReason,
     ) {
         let Some(newest_entry) = parent_entries.first() else { return };
+        // Nothing of what a previous round has stored is merged with the parent snapshots.
+        self.retract_replaced_entry();
         let entry = copy_without_contents(newest_entry, self.stack.system());
         self.enter_unlisted_directory(path, entry, source_tree, parent_entries);
         if let Some(frame) = self.stack.current_mut() {

@@ -2,12 +2,15 @@
 //!
 //! `walk` visits names, and `directories` enters subdirectories. `read_file` reads a file, and `reuse` takes one over
 //! from a parent snapshot. `kept`, `unreadable` and `cloud_only` keep the previous version of what cannot be read.
+//! `signs` notes what changes during the walk, and `rounds` goes through that again.
 
 mod cloud_only;
 mod directories;
 mod kept;
 mod read_file;
 mod reuse;
+mod rounds;
+mod signs;
 mod unreadable;
 mod walk;
 
@@ -27,10 +30,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     ParentChunks, ParentNode, WalkStep, broken_stream_error,
-    directory::{DirectoryStack, frame::ScanFrame, moved_directories::DirectoryMoves},
+    directory::{DirectoryStack, frame::ScanFrame},
     disks::{CoverageTracker, ExpectedDisks, volumes::VolumeTable},
     exclusions::{WalkRules, dropped_paths::DroppedPathDetector},
-    file::{CurrentFile, hard_links::HardLinkTable, open_file::OpenSourceFile, opener::FileOpener},
+    file::{
+        CurrentFile, frozen_times::FrozenTimes, hard_links::HardLinkTable, open_file::OpenSourceFile,
+        opener::FileOpener,
+    },
     imported::ImportPass,
     output::{
         batch_builder::BatchBuilder,
@@ -38,13 +44,14 @@ use super::{
         report::WalkReport,
     },
     prefetch::{PrefetchControl, latency::LatencyScore},
+    revisit::Revisits,
     sqlite::SqliteReader,
 };
 use crate::{
     backup::{
         import::SharedImport,
         parents::read_ahead::DecodedNodes,
-        pipeline::batch::{PlaintextBatch, WalkItem},
+        pipeline::batch::{EntryTotals, PlaintextBatch, WalkItem},
         rules::{matcher::ExclusionMatcher, protected::ProtectedIdentities},
         sources::plan::SourceTree,
     },
@@ -93,7 +100,11 @@ pub struct SourceScanner {
     current_file: CurrentFile,
     hard_links: HardLinkTable,
     parent_chunks: ParentChunks,
-    moves: DirectoryMoves,
+    frozen_times: FrozenTimes,
+    revisits: Revisits,
+    /// The sources, and the root directories of the parent snapshots, from which each round starts.
+    source_tree: SourceTree,
+    parent_roots: Vec<tree::Directory>,
     dropped_paths: DroppedPathDetector,
     volumes: VolumeTable,
     coverage: CoverageTracker,
@@ -114,16 +125,20 @@ impl SourceScanner {
         let ScannerArguments { files, clock, keys, progress, .. } = arguments;
         let is_dry_run = dry_run.is_some();
         let latency = Arc::new(LatencyScore::new(clock.clone()));
+        let rules = WalkRules::new(files.clone(), progress.clone(), arguments.matcher, arguments.protected_dirs);
         let mut scanner = Self {
             stack: DirectoryStack::new(files.clone(), arguments.oldest_parent_time),
-            rules: WalkRules::new(files.clone(), progress.clone(), arguments.matcher, arguments.protected_dirs),
+            revisits: Revisits::new(files.clone(), clock.clone(), rules.matcher().clone()),
+            rules,
             prefetch: PrefetchControl::new(arguments.blocking, clock.clone(), latency.clone(), is_dry_run),
             opener: FileOpener::new(files, clock.clone(), latency, is_dry_run),
             current_file: CurrentFile::default(),
             hard_links: HardLinkTable::default(),
             parent_chunks: arguments.parent_chunks,
-            moves: DirectoryMoves::new(clock),
+            frozen_times: FrozenTimes::new(clock.now()),
             dropped_paths: DroppedPathDetector::new(&arguments.source_tree),
+            source_tree: arguments.source_tree,
+            parent_roots: arguments.parent_roots,
             volumes: arguments.volumes,
             coverage: CoverageTracker::new(keys.clone(), arguments.disks),
             batch: BatchBuilder::new(keys, arguments.cutter, arguments.buffers),
@@ -132,7 +147,7 @@ impl SourceScanner {
             end_part: arguments.end_part,
         };
 
-        scanner.open_root(arguments.source_tree, arguments.parent_roots);
+        scanner.open_root(None);
         scanner.report.progress().record_access(None);
         scanner
     }
@@ -162,9 +177,21 @@ impl SourceScanner {
         self.batch.number()
     }
 
-    /// Whether the walk has left the root directory.
+    /// Whether the walk has left the root directory for the last time.
     pub fn has_finished(&self) -> bool {
-        self.stack.is_empty()
+        self.stack.is_empty() && self.revisits.is_idle()
+    }
+
+    /// Waits until the next round can begin.
+    pub async fn wait_for_next_round(&mut self) -> Result<(), RepoError> {
+        self.revisits.wait_for_next_round().await
+    }
+
+    /// Supplies the node of the previous round that the last step requested.
+    pub fn supply_earlier_node(&mut self, names: tree::Names) {
+        if let Some(earlier) = self.stack.current_mut().and_then(|frame| frame.earlier.as_mut()) {
+            earlier.supply_node(names);
+        }
     }
 
     pub fn into_dry_run_outcome(self) -> DryRunOutcome {
@@ -193,6 +220,8 @@ impl SourceScanner {
                 Some(WalkStep::Batch(self.end_batch(NOTHING_CARRIED)))
             } else if let Some(pass) = self.import_pass.take() {
                 self.import_next_entry(pass)
+            } else if self.stack.is_empty() {
+                self.advance_between_rounds()
             } else {
                 self.visit_next_name()
             };
@@ -239,6 +268,7 @@ impl SourceScanner {
         parent_chunks: ParentChunks,
         end_part: CancellationToken,
     ) {
+        self.parent_roots = parent_versions.first().cloned().unwrap_or_default();
         self.stack.replace_parents(parent_versions);
         // The list of possibly lost chunks refers to the new lease's parents, so look the open file up again in those.
         self.current_file.forget_parent_versions();
@@ -288,7 +318,8 @@ impl SourceScanner {
         if let WalkItem::EnterDirectory(entry)
         | WalkItem::ReadFile { entry, .. }
         | WalkItem::CompleteEntry { entry, .. }
-        | WalkItem::HardLink(entry) = &item
+        | WalkItem::HardLink(entry)
+        | WalkItem::EarlierEntry(entry) = &item
         {
             if let Some(dry_run) = self.report.dry_run() {
                 dry_run.list_stored(self.stack.current_path(), entry, matches!(item, WalkItem::HardLink(_)));
@@ -296,6 +327,11 @@ impl SourceScanner {
             if let Some(frame) = self.stack.current_mut() {
                 // Otherwise the name would be recorded as one that the snapshot omits.
                 frame.omitted_names.mark_stored();
+                self.revisits.tree.get_mut(frame.id).totals.add(EntryTotals::of_item(&item));
+            }
+            let is_stored_anew = !matches!(item, WalkItem::EarlierEntry(_) | WalkItem::EnterDirectory(_));
+            if is_stored_anew && !self.revisits.is_first_round() {
+                self.note_stored_in_later_round(entry);
             }
         }
         self.batch.add_item(item, variable_len);

@@ -16,12 +16,14 @@ use crate::backup::{
     scan::{
         ParentNodeRequest, WalkStep, broken_stream_error, describe_io_error,
         file::{
+            mapped_files::HiddenWrites,
             open_file::{CHANGED_FILE_RETRIES, ChangeDuringRead, OpenSourceFile, ReadProgress},
             previous_chunks::PreviousChunks,
             usn_differs,
         },
         is_file,
         prefetch::fetch::PrefetchedFile,
+        revisit::visit::WritePattern,
         sqlite::{
             DATABASE_COPY_BYTES_MAX, DatabaseConsistency, SqliteRole,
             journal_files::{JournalHeader, journal_change},
@@ -85,6 +87,9 @@ impl SourceScanner {
         if self.report.is_dry_run() {
             return self.store_without_reading(name, &open_file.metadata);
         }
+        if self.stack.files().is_in_online_copy(&path) {
+            return self.read_from_start(open_file, previous_chunks);
+        }
         if self.sqlite().is_live_database(&mut open_file) {
             // An idle database will hardly change, so it is not worth the memory for a copy.
             let is_idle = open_file.has_reliable_timestamps && !self.stack.lists_journal_of(&name);
@@ -102,8 +107,8 @@ impl SourceScanner {
             return self.read_from_start(reflink_copy, previous_chunks);
         }
         open_file.retries_left = if is_recently_changed && is_long { 0 } else { retries_left };
-        if open_file.retries_left == 0 {
-            // If the file grows during this last attempt, a second reading can show that it was only appended to.
+        // A second reading can show that it was only appended to during this last attempt, or not written to at all.
+        if open_file.retries_left == 0 || open_file.hidden_writes != HiddenWrites::Impossible {
             open_file.hash_while_reading();
         }
         self.read_from_start(open_file, previous_chunks);
@@ -147,6 +152,13 @@ impl SourceScanner {
         // A second reading stores nothing. It only checks that the bytes of the first are still the same.
         if open_file.is_in_second_reading() {
             match open_file.continue_second_reading() {
+                Some(ChangeDuringRead::Modified)
+                    if open_file.retries_left > 0
+                        && open_file.bytes_read <= RETRY_BYTES_MAX
+                        && matches!(open_file.sqlite_role, SqliteRole::Ordinary) =>
+                {
+                    self.read_again(open_file.retries_left - 1, open_file);
+                }
                 Some(change) => self.store_file(open_file, change),
                 None => self.current_file.continue_reading(open_file),
             }
@@ -221,8 +233,15 @@ impl SourceScanner {
                 == (open_file.bytes_read, metadata_before.mtime, metadata_before.ctime)
                 && !usn_differs(metadata_before, after)
         };
-        if open_file.is_stream || metadata_after.as_ref().is_some_and(is_unchanged) {
+        let looks_unchanged = metadata_after.as_ref().is_some_and(is_unchanged);
+        if open_file.is_stream || looks_unchanged && open_file.hidden_writes == HiddenWrites::Impossible {
             return self.store_file(open_file, ChangeDuringRead::None);
+        }
+        if self.stack.files().is_in_online_copy(&open_file.path) {
+            return self.store_file(open_file, ChangeDuringRead::Harmless);
+        }
+        if looks_unchanged {
+            return self.verify_by_second_reading(open_file, ChangeDuringRead::None);
         }
 
         if !open_file.is_reflink_copy
@@ -236,17 +255,22 @@ impl SourceScanner {
         let is_short = open_file.bytes_read <= RETRY_BYTES_MAX;
         // A long file would most likely change again. It gets one last attempt only if it may be a growing log.
         if open_file.retries_left > 0 && (is_short || has_grown) {
-            open_file.discard_from(&mut self.batch);
             let retries_left = if is_short { open_file.retries_left - 1 } else { 0 };
-            let previous_chunks = open_file.rewound_previous_chunks();
-            return self.open_for_reading(open_file.path, open_file.name, previous_chunks, retries_left);
+            return self.read_again(retries_left, open_file);
         }
 
         if has_grown {
-            self.verify_by_second_reading(open_file);
+            self.verify_by_second_reading(open_file, ChangeDuringRead::Harmless);
         } else if !self.keep_if_cut_short(&open_file, metadata_after.as_ref()) {
             self.store_file(open_file, ChangeDuringRead::Modified);
         }
+    }
+
+    /// Discards a reading, and opens the file again.
+    fn read_again(&mut self, retries_left: u32, open_file: OpenSourceFile) {
+        open_file.discard_from(&mut self.batch);
+        let previous_chunks = open_file.rewound_previous_chunks();
+        self.open_for_reading(open_file.path, open_file.name, previous_chunks, retries_left);
     }
 
     /// Stores a SQLite database that was read from the disk to its end. If it does not match its journals and is small
@@ -265,24 +289,36 @@ impl SourceScanner {
         match consistency {
             DatabaseConsistency::Unchanged => self.store_file(database, ChangeDuringRead::None),
             DatabaseConsistency::CoveredByWal => self.store_file(database, ChangeDuringRead::Harmless),
-            DatabaseConsistency::ProbablyUnchanged => self.verify_by_second_reading(database),
+            DatabaseConsistency::ProbablyUnchanged => self.verify_by_second_reading(database, ChangeDuringRead::None),
             DatabaseConsistency::Inconsistent => self.store_file(database, ChangeDuringRead::Modified),
         }
     }
 
     /// Has the next steps compare the file with the hash of its first reading. Without a hash it counts as modified.
-    fn verify_by_second_reading(&mut self, mut open_file: OpenSourceFile) {
-        if open_file.start_second_reading() {
+    fn verify_by_second_reading(&mut self, mut open_file: OpenSourceFile, change_if_equal: ChangeDuringRead) {
+        if open_file.start_second_reading(change_if_equal) {
             self.current_file.continue_reading(open_file);
         } else {
             self.store_file(open_file, ChangeDuringRead::Modified);
         }
     }
 
+    /// Whether the previous round has a version of a file that is better than a torn one.
+    fn has_intact_earlier_version(&self, open_file: &OpenSourceFile) -> bool {
+        self.replaced_entry().is_some_and(is_file)
+            && !self.report.is_torn(&open_file.path)
+            && !self.belongs_to_database(&open_file.name)
+    }
+
     /// Cuts the last chunks of a file, and adds its entry to the batch. If the file has changed, or could change
     /// without its timestamps showing it, the entry is flagged as `unsettled`, so that the next backup reads the file
     /// again.
     fn store_file(&mut self, mut open_file: OpenSourceFile, change: ChangeDuringRead) {
+        if change == ChangeDuringRead::Modified && self.has_intact_earlier_version(&open_file) {
+            open_file.discard_from(&mut self.batch);
+            self.keep_stale_file(&open_file.path, &open_file.name, &open_file.metadata, WritePattern::Rewritten);
+            return;
+        }
         let inline_content = open_file.cut_at_file_end(&mut self.batch);
         let inline_len: usize = inline_content.iter().map(|piece| piece.len() as usize).sum();
         if self.import_pass.is_some() {
@@ -291,6 +327,7 @@ impl SourceScanner {
             return self.report.progress().files.add(1);
         }
 
+        self.note_read_file(&open_file, change);
         let xattrs_result = open_file.file.xattrs();
         if change == ChangeDuringRead::Modified {
             report_torn_file(&open_file, &mut self.stack, self.rules.matcher(), &mut self.report);

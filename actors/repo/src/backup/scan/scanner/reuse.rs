@@ -19,6 +19,7 @@ use crate::backup::{
         ParentNodeRequest, WalkStep,
         file::unchanged_files::{ReuseCheck, ReuseReason},
         prefetch::fetch::PrefetchedDetail,
+        revisit::visit::{EntryReading, WritePattern},
         xattrs_memory_bytes,
     },
 };
@@ -38,9 +39,13 @@ impl SourceScanner {
             return self.visit_cloud_only_file(&path, &metadata, parent_entries);
         }
         self.sqlite().check_journals_in_fs_snapshot(&path, &name, &metadata);
+        if self.try_take_over_file(&path, &name, &metadata) {
+            return;
+        }
 
         let attributes = self.stored_attributes(&metadata);
         if attributes.links > 1 && self.claim_hard_link(&path, &name, &metadata, &attributes) {
+            self.note_entry(&path, &name, &metadata, EntryReading::new(&metadata, WritePattern::Rewritten));
             // The assembly fills in the content from the file's earlier name.
             let entry_kind = EntryContent::File { len: metadata.len, content: Vec::new() };
             self.store_entry(WalkItem::HardLink(Entry::new(name, attributes, entry_kind)), 0);
@@ -49,12 +54,14 @@ impl SourceScanner {
         }
 
         // Matching metadata is not enough for a SQLite journal whose database was just read, a file that is open on
-        // Windows, a file that the policy always reads, or a database that changes while its journals are captured.
+        // Windows, a file that the policy always reads or whose times may be frozen, or a database that changes while
+        // its journals are captured.
         if let Some(unchanged_index) =
             parent_entries.iter().position(|entry| self.stack.is_file_unchanged(entry, &metadata))
             && !self.stack.must_store_pinned_journal(&name)
             && !self.stack.may_have_hidden_writes(&name, &metadata)
             && !self.rules.matcher().is_always_read(&path)
+            && !self.frozen_times.must_read(&path, &name, &metadata, &mut self.stack)
             && self.sqlite().pin_journals_for_reuse(&path, &name, &metadata)
         {
             self.stack.note_if_unchanged_database(&name, &metadata, &parent_entries);

@@ -15,14 +15,17 @@ use protocol::{
 };
 
 use super::{SourceScanner, kept::copy_without_contents};
-use crate::backup::{
-    scan::{
-        describe_io_error,
-        directory::frame::KeptDirectoryReason,
-        file::{open_file::OpenSourceFile, unchanged_files::ReuseReason},
-        is_directory, is_file, is_nonempty_directory,
+use crate::{
+    backup::{
+        scan::{
+            describe_io_error,
+            directory::frame::KeptDirectoryReason,
+            file::{open_file::OpenSourceFile, unchanged_files::ReuseReason},
+            is_directory, is_file, is_nonempty_directory,
+        },
+        sources::plan::SourceTree,
     },
-    sources::plan::SourceTree,
+    paths,
 };
 
 /// The limit, for each directory, on names that are rechecked because they were listed but not found.
@@ -58,35 +61,24 @@ impl SourceScanner {
         {
             return self.report_unreadable(path, Some(previous_version), LISTED_BUT_NOT_FOUND);
         }
-        self.note_vanished(&name, parent_entries);
         match self.stack.current_mut() {
             // These are checked against a new listing when the directory is left.
             Some(frame) if frame.unfound_names.len() < UNFOUND_MAX => frame.unfound_names.push(name),
-            _ => self.report.count_vanished(1),
+            _ => self.note_vanished(&name),
         }
-    }
-
-    /// Handles a listed name that is gone, and that may be a directory which has moved.
-    pub(super) fn note_vanished(&mut self, name: &Blob, parent_entries: &[Entry]) {
-        self.moves.note_vanished(
-            name,
-            parent_entries,
-            &mut self.stack,
-            &self.rules,
-            &mut self.prefetch,
-            &mut self.report,
-        );
     }
 
     /// Reports names that are still listed but cannot be looked up, and counts the rest as vanished.
     pub(super) fn report_unfound_names(&mut self) {
         let unfound_names =
             self.stack.current_mut().map(|frame| std::mem::take(&mut frame.unfound_names)).unwrap_or_default();
-        let unfound_count = unfound_names.len();
-        let still_listed = self.stack.still_listed(unfound_names);
-        self.report.count_vanished((unfound_count - still_listed.len()) as u64);
-        for name in still_listed {
-            self.report.add_problem(&self.stack.path_of(&name), LISTED_BUT_NOT_FOUND);
+        let still_listed = self.stack.still_listed(unfound_names.clone());
+        for name in unfound_names {
+            if still_listed.contains(&name) {
+                self.report.add_problem(&self.stack.path_of(&name), LISTED_BUT_NOT_FOUND);
+            } else {
+                self.note_vanished(&name);
+            }
         }
     }
 
@@ -141,7 +133,7 @@ impl SourceScanner {
         match unreadable_reason {
             Some(reason) => self.report.add_problem(path, reason),
             None if is_cloud_only(error) => self.leave_out_cloud_only(path),
-            None => self.report.count_vanished(1),
+            None => self.note_vanished(&paths::to_blob(path.file_name().unwrap_or_default())),
         }
     }
 

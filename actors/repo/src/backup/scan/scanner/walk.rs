@@ -6,7 +6,7 @@ use env::files::{Directory, Kind, Metadata, Xattr};
 use patterns::ANY_NAME;
 use protocol::{
     codec::blob::Blob,
-    format::tree::{self, Entry, EntryContent},
+    format::tree::{Entry, EntryContent},
     path::{Path, PathBuf},
     system::System,
 };
@@ -21,6 +21,10 @@ use crate::{
             directory::frame::{NamedSource, PendingNames},
             exclusions::listing::IncludedNames,
             prefetch::fetch::{PrefetchedDetail, PrefetchedEntry},
+            revisit::{
+                earlier::EarlierVersion,
+                visit::{EntryReading, WritePattern},
+            },
             xattrs_memory_bytes,
         },
         sources::plan::SourceTree,
@@ -29,10 +33,14 @@ use crate::{
 };
 
 impl SourceScanner {
-    /// Opens the root directory. It is listed only if it is a source itself.
-    pub(super) fn open_root(&mut self, source_tree: SourceTree, parent_roots: Vec<tree::Directory>) {
+    /// Opens the root directory for a round. It is listed only if it is a source itself.
+    pub(super) fn open_root(&mut self, earlier: Option<EarlierVersion>) {
+        let source_tree = self.source_tree.clone();
+        let parent_roots = self.parent_roots.clone();
+        self.report.set_repeating(earlier.is_some());
         if !source_tree.is_source {
-            return self.stack.push_unlisted(source_tree, parent_roots);
+            self.stack.push_unlisted(source_tree, parent_roots);
+            return self.set_earlier_version(earlier);
         }
 
         let path = self.stack.current_path().to_owned();
@@ -40,14 +48,16 @@ impl SourceScanner {
             let metadata = directory.metadata()?;
             let is_ignored_above = false;
             self.rules.enter_source(&path, metadata.device, is_ignored_above, &self.stack);
-            Ok((self.list_included_names(&path, &*directory, &metadata, None)?, directory, metadata))
+            let names = self.list_included_names(&path, &*directory, &metadata, None)?;
+            Ok((names, directory.metadata()?, directory))
         });
-        let (IncludedNames { names, has_all_names }, directory, metadata) = match listing_result {
+        let (IncludedNames { names, has_all_names }, metadata, directory) = match listing_result {
             Ok(listing) => listing,
             Err(error) => {
                 self.report.add_problem(&path, describe_io_error(&error));
                 // Other sources below the root may still be readable.
                 self.stack.push_unlisted(source_tree, parent_roots);
+                self.set_earlier_version(earlier);
                 return self.stack.mark_omissions_unknown();
             }
         };
@@ -55,10 +65,13 @@ impl SourceScanner {
         let xattrs = self.report.readable_xattrs(&path, directory.xattrs());
         let attributes = self.stored_attributes(&metadata);
         let root = Entry { attributes, xattrs, ..Entry::default() }.with_flags(self.stack.system(), directory.flags());
-        self.batch.add_small_item(WalkItem::RootDirectory(root));
+        if earlier.as_ref().is_none_or(|earlier| earlier.is_read_again) {
+            self.batch.add_small_item(WalkItem::RootDirectory(root));
+        }
         self.stack.push(Some(directory), PendingNames::from_listing(names, source_tree.children), parent_roots);
+        self.set_earlier_version(earlier);
         if has_all_names {
-            self.moves.watch_current_directory(&metadata, &mut self.stack);
+            self.watch_listing(&metadata);
             let is_queued = false;
             self.prefetch.allow_in_current_directory(metadata.device, is_queued, &mut self.stack, &self.rules);
         } else {
@@ -70,24 +83,24 @@ impl SourceScanner {
     /// Visits the next name of the current directory, or leaves the directory. Returns `Some` if the step ends here.
     pub(super) fn visit_next_name(&mut self) -> Option<WalkStep> {
         self.current_file.set_previous_version(None);
-        // Trees are sorted, so entries that are carried over from the parent snapshots must take their turn.
+        // Trees are sorted, so entries that come from the previous round or the parent snapshots must take their turn.
+        if let ControlFlow::Break(step) = self.merge_next_earlier_entry() {
+            return step;
+        }
         if let ControlFlow::Break(step) = self.keep_next_parent_entry() {
             return step;
         }
         if let ControlFlow::Break(step) = self.keep_next_journal() {
             return step;
         }
-        if let Some(branch) = self.moves.note_removed_directories(&mut self.stack, &mut self.prefetch) {
-            return self.stack.request_parent_node(branch);
-        }
 
-        self.prefetch.adjust_to_latency(&self.stack, &self.rules);
+        // A later round skips most directories, and must see the others as they are now.
+        if self.revisits.is_first_round() {
+            self.prefetch.adjust_to_latency(&self.stack, &self.rules);
+        }
         let frame = self.stack.current_mut()?;
         let Some(name) = frame.pending_names.peek() else {
-            let has_new_names = self.moves.pick_up_last_moves(&mut self.stack, &self.rules, &mut self.report);
-            if !has_new_names {
-                self.leave_directory();
-            }
+            self.leave_directory();
             return None;
         };
 
@@ -103,7 +116,9 @@ impl SourceScanner {
         if frame.keep_reason.is_some() {
             frame.last_parent_name = name.clone();
         }
-        self.visit_unless_excluded(name, named_source, parent_entries);
+        if !self.try_skip_name(&name, named_source.is_some(), &parent_entries) {
+            self.visit_unless_excluded(name, named_source, parent_entries);
+        }
         None
     }
 
@@ -112,7 +127,7 @@ impl SourceScanner {
     fn visit_unless_excluded(&mut self, name: Blob, named_source: Option<NamedSource>, parent_entries: Vec<Entry>) {
         let path = self.stack.path_of(&name);
         self.report.progress().record_access(Some(&path));
-        let PrefetchedEntry { metadata: prefetched_metadata, detail } = self.prefetch.take_results(&path, &self.stack);
+        let PrefetchedEntry { metadata: prefetched_metadata, detail } = self.prefetch.take_results(&path);
 
         let current_dir = self.stack.current_dir();
         // A path that the user has named is never excluded.
@@ -193,7 +208,7 @@ impl SourceScanner {
     /// The reason, if a listed entry is excluded by its name. `was_stored` says whether the previous backup has it.
     fn exclusion_of_listed(&mut self, current_dir: &dyn Directory, path: &Path, was_stored: bool) -> Option<String> {
         let exclusion = self.rules.exclusion_by_name(current_dir, path, self.stack.current()?)?;
-        if was_stored && exclusion.default_pattern.is_some() {
+        if was_stored && exclusion.default_pattern.is_some() && self.revisits.is_first_round() {
             // Retention must not take what a new default excludes for a loss of data.
             self.coverage.record_default_exclusion(current_dir, path, &self.report, &self.end_part);
         }
@@ -208,7 +223,9 @@ impl SourceScanner {
         metadata: &Metadata,
     ) -> Option<String> {
         if let Some(reason) = self.rules.exclusion_as_tool_data(current_dir, path, metadata) {
-            self.coverage.record_default_exclusion(current_dir, path, &self.report, &self.end_part);
+            if self.revisits.is_first_round() {
+                self.coverage.record_default_exclusion(current_dir, path, &self.report, &self.end_part);
+            }
             // `restore --delete` must also spare the snapshots that the tool makes later.
             self.stack.mark_omissions_unknown();
             return Some(reason);
@@ -425,6 +442,11 @@ impl SourceScanner {
         xattrs: Vec<Xattr>,
         must_report_again: bool,
     ) {
+        // The times of a pipe or a device follow its use, and are no sign of a change.
+        if metadata.kind == Kind::Symlink {
+            let reading = EntryReading::new(metadata, WritePattern::Rewritten);
+            self.note_entry(&self.stack.path_of(&name), &name, metadata, reading);
+        }
         let variable_len = xattrs_memory_bytes(&xattrs);
         let link_kind = paths::to_entry_name(&name).ok().and_then(|name| current_dir.link_kind(name));
         let attributes = self.stored_attributes(metadata);

@@ -60,6 +60,11 @@ impl DirectoryStack {
         has_database && self.current().is_some_and(|frame| !frame.databases.unchanged_names.contains(&database_name))
     }
 
+    /// The names that the files beside a database of this name would have.
+    pub fn possible_journal_names(&self, database_name: &Blob) -> [Blob; 3] {
+        sqlite_names::ALL.map(|suffix| self.journal_name(database_name, suffix))
+    }
+
     /// Notes the possible journal names of an unreadable SQLite database that is carried over from an earlier backup,
     /// so that the walk takes them from the same backup.
     pub fn keep_journals_of(&mut self, database: &Entry) {
