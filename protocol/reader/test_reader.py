@@ -88,7 +88,7 @@ class GoldenBox(unittest.TestCase):
 class Samples(ReaderTest):
     def test_every_sample_of_format_2_is_restored(self) -> None:
         names = [path.name for path in SAMPLES.glob("*.tar.zst") if path.name != "format-1.tar.zst"]
-        self.assertGreaterEqual(len(names), 6)
+        self.assertGreaterEqual(len(names), 7)
         for name in names:
             with self.subTest(name):
                 sample = self.unpack(name)

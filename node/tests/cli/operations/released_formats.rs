@@ -31,6 +31,7 @@ const HOST_0_4_0: &str = "127.78.0.3";
 const HOST_0_5_0: &str = "127.78.0.4";
 const HOST_0_6_0: &str = "127.78.0.5";
 pub const HOST_0_7_0: &str = "127.78.0.6";
+const HOST_0_8_0: &str = "127.78.0.7";
 
 /// Makes the tests that listen on `HOST_0_7_0` take turns.
 pub fn lock_host_0_7_0() -> MutexGuard<'static, ()> {
@@ -190,7 +191,8 @@ fn every_sample_restores_its_extended_attributes() {
     }
 
     // The second snapshot has all attributes of the first, on both changed and unchanged files.
-    for name in ["format-2", "release-0.3.0", "release-0.4.0", "release-0.5.0", "release-0.6.0", "release-0.7.0"] {
+    let releases = ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"].map(|version| format!("release-{version}"));
+    for name in releases.iter().map(String::as_str).chain(["format-2"]) {
         let sample = Sample::named(name).with_xattrs();
         let id = sample.snapshots[1]["id"].as_str().unwrap();
         sample.run(&format!("restore {id} restored --from-storage storage --kit-file kit")).well();
@@ -353,6 +355,16 @@ fn release_0_7_0_is_recovered_and_pruned_and_keeps_the_links_of_its_erasure() {
         let reasons = replacement["reasons"].to_string();
         assert!(reasons.contains(reason) && !reasons.contains("imported"), "{review}");
     }
+}
+
+#[test]
+fn release_0_8_0_is_recovered_and_pruned_with_its_split_chunk_and_opens_its_hybrid_boxes() {
+    let (sample, _nodes) = assert_recovered_and_pruned("release-0.8.0", HOST_0_8_0);
+    assert_eq!(sample.run("domain explain sample --home home").well()["is_hybrid"], true);
+
+    let id = sample.snapshots[1]["id"].as_str().unwrap();
+    sample.run(&format!("restore {id} by-words --from-storage storage --kit-file words")).well();
+    sample.assert_restored(1, &sample.dir.path().join("by-words"));
 }
 
 /// Returns the sample with its running nodes.
