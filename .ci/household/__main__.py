@@ -72,7 +72,6 @@ class Household:
 
     def run(self) -> None:
         upgrade = Upgrade(self.house.package) if self.house.earlier_package else None
-        remembers_server = "0.7.0" not in self.server.check("nuthatch --version")
         sheet = self.set_up()
         self.sign_in()
         require(REMINDER not in self.browser.text(), "the page asks for a sheet that is confirmed")
@@ -92,7 +91,7 @@ class Household:
         self.check_that_no_file_has(*secrets)
 
         self.house.burn(survivor=laptop)
-        self.rebuild(sheet, remembers_server)
+        self.rebuild(sheet)
         require(list_files(self.server, "/srv/*") == files_of_server, "the server's files differ")
         self.check_that_no_file_has(*secrets)
         self.sign_in()
@@ -315,7 +314,7 @@ class Household:
         found = self.server.attempt(f"grep -rlF{patterns} /etc /root /var /mnt").stdout
         require(not found, f"the server stores a secret in {found}")
 
-    def rebuild(self, sheet: Sheet, remembers_server: bool) -> None:
+    def rebuild(self, sheet: Sheet) -> None:
         disks = (self.house.disk("new"), self.away_disk)
         self.server = Machine(self.house, "new-server", SERVER, disks, users=("bob", "ada"))
         setup = self.server.type(sheet.command("--from COPY", COPY="/mnt/usb-away", NEW_DISK="/mnt/new"))
@@ -324,15 +323,10 @@ class Household:
         setup.answer("Passphrase for the root key", sheet.passphrase.upper())
         setup.answer(r"Continue\?", "y")
         self.choose_password(setup)
-        if not remembers_server:
-            setup.answer(r"was the server itself.*\[server\]", "")
         setup.expect("Word 1:")
         require(not self.server.succeeds("pgrep -f '[n]uthatch (node|web)'"), "a service runs before the words")
         setup.press(" ".join(sheet.words) + "\n")
-        if remembers_server:
-            setup.answer(r"may the page restore.*\[/srv/photos\]", "")
-        else:
-            setup.answer(r"may the page restore.*\[/srv/photos, /srv/private\]", "/srv/photos")
+        setup.answer(r"may the page restore.*\[/srv/photos\]", "")
         setup.answer("Put these folders back", "y")
         require(not re.search(r"[`:] ?nuthatch (?!alert add --help)", setup.succeed()), "a command lacks sudo")
         self.server.check("systemctl --quiet is-active nuthatch-client")
