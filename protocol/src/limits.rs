@@ -398,6 +398,11 @@ pub const GRACE_GAP_MS_MAX: u64 = 25 * 3_600_000;
 pub const COVERAGE_MAX: usize = 256;
 /// Holds of each kind in one series, so that a client cannot keep all of its snapshots from expiring.
 pub const HOLDS_MAX: usize = 5;
+/// Torn paths that one commit names: at most 2 kB in an orchestrator's memory for each snapshot.
+pub const TORN_PATHS_MAX: usize = 256;
+/// Snapshots of one series that stay for the last consistent versions of torn paths, so that a client cannot keep all
+/// of its snapshots from expiring.
+pub const LAST_CONSISTENT_MAX: usize = 10;
 /// Series of one client whose holds are released one by one. Their record fits into the audit trail.
 pub const RELEASED_SERIES_MAX: usize = 64;
 /// Earlier snapshots that one is compared with. Each comparison reads the tree nodes in which the two differ.

@@ -8,12 +8,12 @@ use std::{
 };
 
 use actors_net::{IncomingConnections, PeerDialer, ReceivedBytes, identity::NodeIdentity, shared::SingleWriter};
-use control::{CallerRole, Ledger, health::issues};
+use control::{CallerRole, Ledger, health::issues, retention::SignedCommits};
 use env::Env;
 use protocol::{
     crypto::sign::Signed,
     failure::Failure,
-    ids::{ClientId, DomainId, Hash, NodeId, PublicKey, RepositoryId, SnapshotId},
+    ids::{ClientId, DomainId, Hash, NodeId, PublicKey, RepositoryId},
     record::SignedRecord,
     replicated::{HealthIssue, cluster_version::ClusterVersions},
     time::UnixMillis,
@@ -31,8 +31,8 @@ use crate::{
     scrubber::ObjectScrubber,
     secrets::SharedSecrets,
     state::{
-        CopyBackupStates, RejectedRecipients, SignedFacts, address::AddressSightings, health::HealthState,
-        rescues::RescueSchedules, rollback::RollbackState,
+        CopyBackupStates, RejectedRecipients, address::AddressSightings, health::HealthState, rescues::RescueSchedules,
+        rollback::RollbackState,
     },
 };
 
@@ -100,7 +100,7 @@ pub struct Context {
     /// Held while index segments are written and published, so that the publisher and a prune run take turns.
     pub publish_lock: Arc<tokio::sync::Mutex<()>>,
     /// A cache of the facts for retention in commit objects whose signatures this node has verified.
-    pub signed_facts: SingleWriter<BTreeMap<ClientId, BTreeMap<SnapshotId, SignedFacts>>>,
+    pub signed_facts: SingleWriter<BTreeMap<ClientId, SignedCommits>>,
     /// The confirmed finding of this node's integrity check of retention and pruning.
     pub integrity_issue: SingleWriter<Option<HealthIssue>>,
 }

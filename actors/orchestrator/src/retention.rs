@@ -1,11 +1,11 @@
-//! Applies the retention policy to one client: reads the dates that it signed, and proposes the marks that follow.
+//! Applies the retention policy to one client: reads the commits that it signed, and proposes the marks that follow.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use control::retention::{RetentionHistory, SignedDates};
+use control::retention::{RetentionHistory, SignedCommits, SignedFacts};
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     failure::Failure,
@@ -13,10 +13,7 @@ use protocol::{
     replicated::{Command, SnapshotRecord},
 };
 
-use crate::{
-    commits::read_commit, context::Context, extents, index::store::READS_IN_FLIGHT, reads::ClientReads,
-    state::SignedFacts,
-};
+use crate::{commits::read_commit, context::Context, extents, index::store::READS_IN_FLIGHT, reads::ClientReads};
 
 /// The time for measuring one client. The first snapshot of a series is read whole, as in an attestation.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -70,7 +67,7 @@ pub async fn apply(context: &Context, client: &ClientId, reads: &ClientReads) ->
     context.adopt_committed_policies().await?;
     let history = measured_history(context, client, &[], MEASURE_TIMEOUT, reads).await?;
     let mut expired = 0;
-    for expiry in history.expiries(&judged_dates(context, &history, reads).await?) {
+    for expiry in history.expiries(&judged_facts(context, &history, reads).await?) {
         tracing::info!(
             client = client.short(),
             expired = expiry.expire.len(),
@@ -83,28 +80,17 @@ pub async fn apply(context: &Context, client: &ClientId, reads: &ClientReads) ->
     Ok(RetentionEvaluation { history, expired })
 }
 
-/// The signed dates that an evaluation needs. Without rules it needs none.
-pub async fn judged_dates(
+/// The signed facts that an evaluation needs. Without rules it needs none.
+pub async fn judged_facts(
     context: &Context,
     history: &RetentionHistory,
     reads: &ClientReads,
-) -> Result<SignedDates, Failure> {
+) -> Result<SignedCommits, Failure> {
     let mut snapshots = Vec::new();
     if !history.rules.is_off() {
         snapshots.extend(history.judged_snapshots().map(|(snapshot, _)| snapshot.clone()));
     }
-    signed_dates(context, &history.client, snapshots, reads).await
-}
-
-/// The dates in the commit objects of these snapshots of one client. Fails if a storage does not answer.
-pub async fn signed_dates(
-    context: &Context,
-    client: &ClientId,
-    snapshots: Vec<SnapshotRecord>,
-    reads: &ClientReads,
-) -> Result<SignedDates, Failure> {
-    let facts = signed_facts(context, client, snapshots, reads).await?;
-    Ok(facts.into_iter().map(|(id, facts)| (id, facts.taken_at)).collect())
+    signed_facts(context, &history.client, snapshots, reads).await
 }
 
 /// The complete imports that wait for acceptance, and whose originals were pinned.
@@ -125,13 +111,14 @@ pub async fn pin_requests(
 }
 
 /// The facts of these snapshots of one client, from the cache or the storage. A lost or damaged commit has none.
+/// Fails if a storage does not answer.
 #[env::boxed]
-async fn signed_facts(
+pub async fn signed_facts(
     context: &Context,
     client: &ClientId,
     snapshots: Vec<SnapshotRecord>,
     reads: &ClientReads,
-) -> Result<BTreeMap<SnapshotId, SignedFacts>, Failure> {
+) -> Result<SignedCommits, Failure> {
     forget_dropped_facts(context, client);
     let mut facts_by_snapshot = BTreeMap::new();
     let mut unread = Vec::new();
@@ -139,7 +126,7 @@ async fn signed_facts(
     let commit_id = |snapshot: &SnapshotRecord| SnapshotId(snapshot.commit.object.hash.0);
     for snapshot in snapshots {
         let cached =
-            context.signed_facts.read().get(client).and_then(|of_client| of_client.get(&commit_id(&snapshot))).copied();
+            context.signed_facts.read().get(client).and_then(|of_client| of_client.get(&commit_id(&snapshot))).cloned();
         match cached {
             Some(facts) => _ = facts_by_snapshot.insert(snapshot.id, facts),
             None => unread.push(snapshot),
@@ -150,15 +137,15 @@ async fn signed_facts(
     let mut commits = commits.buffer_unordered(READS_IN_FLIGHT);
     while let Some((commit, snapshot)) = commits.next().await {
         let Some(body) = commit? else { continue };
-        let facts = SignedFacts { taken_at: body.taken_at(), requests_pin: body.requests_pin() };
-        facts_by_snapshot.insert(snapshot.id, facts);
+        let facts = SignedFacts::of(&body);
+        facts_by_snapshot.insert(snapshot.id, facts.clone());
         context.signed_facts.write(|cache| cache.entry(*client).or_default().insert(commit_id(&snapshot), facts));
     }
     Ok(facts_by_snapshot)
 }
 
-/// Drops the cached facts of records that have left the ledger. They take less memory than their record, so the cache
-/// needs no other limit.
+/// Drops the cached facts of records that have left the ledger. Those of one record have a bounded size, so the
+/// cache needs no other limit.
 fn forget_dropped_facts(context: &Context, client: &ClientId) {
     let recorded: BTreeSet<SnapshotId> =
         context.log.ledger().read().history(client).into_iter().map(|snapshot| snapshot.id).collect();

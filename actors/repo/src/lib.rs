@@ -38,7 +38,7 @@
 //! - `pipeline` has the actors that read, encrypt, write and upload. `assembly` builds packs, trees and index segments,
 //!   and `resume` keeps checkpoints and uncommitted packs.
 //! - `import` feeds another program's entries into a backup, `fs_snapshot` redirects a backup's reads into file system
-//!   snapshots, and `shortfall` accounts for the data that it has not read.
+//!   snapshots, `shortfall` accounts for the data that it has not read, and `torn_paths` for what it has stored torn.
 //!
 //! ## Inside `restore`
 //!
@@ -120,7 +120,7 @@ pub use objects::{
 pub use own_files::{GRANTED_EXCERPT_PATH, LocalUser, encrypted_chunks};
 pub use paths::{drive_directory, resolve_parents, with_drive_directory};
 pub use patterns::{Misspelling, escape_pattern};
-pub use problems::{FileProblems, PathProblem};
+pub use problems::{FileProblems, PathProblem, TornProblems};
 pub use progress::{FileAccess, ProgressCounter, RunProgress};
 pub use region::PathRegion;
 pub use relay::AgentRelay;

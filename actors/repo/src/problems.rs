@@ -13,6 +13,25 @@ pub struct FileProblems {
     pub count: u64,
     /// The first of them.
     pub listed: Vec<PathProblem>,
+    /// Those of them for which [`PathProblem::is_torn`] holds, whether or not they are listed.
+    pub torn: TornProblems,
+}
+
+/// The torn files and directories of a run. They are recorded apart, so that unreadable files cannot crowd them out.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TornProblems {
+    /// The total number.
+    pub count: u64,
+    /// The first `limits::TORN_PATHS_MAX` paths.
+    pub paths: Vec<String>,
+}
+
+impl TornProblems {
+    fn merge(&mut self, other: Self) {
+        self.count += other.count;
+        self.paths.extend(other.paths);
+        self.paths.truncate(limits::TORN_PATHS_MAX);
+    }
 }
 
 impl FileProblems {
@@ -25,9 +44,13 @@ impl FileProblems {
 
     /// Counts a problem, and lists it if there is room.
     pub fn add(&mut self, path: &Path, reason: impl Into<String>) {
+        let problem = PathProblem { path: path.to_string_lossy().into_owned(), reason: reason.into() };
         self.count += 1;
+        if problem.is_torn() {
+            self.torn.merge(TornProblems { count: 1, paths: vec![problem.path.clone()] });
+        }
         if self.listed.len() < limits::PROBLEMS_NAMED_MAX {
-            self.listed.push(PathProblem { path: path.to_string_lossy().into_owned(), reason: reason.into() });
+            self.listed.push(problem);
         }
     }
 
@@ -44,6 +67,7 @@ impl FileProblems {
     /// Adds the problems of another run.
     pub fn merge(&mut self, other: Self) {
         self.count += other.count;
+        self.torn.merge(other.torn);
         let free_slots = limits::PROBLEMS_NAMED_MAX.saturating_sub(self.listed.len());
         self.listed.extend(other.listed.into_iter().take(free_slots));
     }

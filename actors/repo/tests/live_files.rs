@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use protocol::{limits, replicated::TornPaths};
 use repo::{BackupRules, BackupRun, RunProgress};
 
 use crate::support::{World, files::Happening, noise};
@@ -84,6 +85,44 @@ async fn allowed_inconsistency_is_not_reported_and_the_file_is_read_again() {
     assert_eq!(reported, ["/src/metrics/ledger", "/src/other"]);
     world.history.push(outcome);
     assert_eq!(world.backup(&["/src"]).await.stats.files_unchanged, 0);
+}
+
+/// Backs up `/src`, and returns the number of torn files and the torn paths of the commit.
+async fn back_up_torn(world: &mut World) -> (u64, TornPaths) {
+    let outcome = world.try_backup(world.job(&["/src"])).await.unwrap();
+    world.history.push(outcome.clone());
+    let commit = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap().commit;
+    (outcome.problems.torn.count, commit.torn_paths())
+}
+
+#[tokio::test]
+async fn commit_names_a_torn_file_until_it_is_read_consistently() {
+    let mut world = World::new();
+    // These fill the list of problems before the walk reaches the torn file.
+    for number in 0..limits::PROBLEMS_NAMED_MAX {
+        let path = format!("/src/denied/{number}");
+        world.files.write(&path, "text");
+        world.files.deny(&path);
+    }
+    world.files.write("/src/image", "text");
+    world.files.when_read("/src/image", 3, Happening::Touched);
+    let (count, paths) = back_up_torn(&mut world).await;
+    assert_eq!(count, 1);
+    assert!(matches!(&paths, TornPaths::Listed(digests) if digests.len() == 1), "{paths:?}");
+
+    assert_eq!(back_up_torn(&mut world).await, (0, TornPaths::default()));
+}
+
+#[tokio::test]
+async fn torn_file_that_becomes_unreadable_stays_torn() {
+    let mut world = World::new();
+    world.files.write("/src/image", "text");
+    world.files.when_read("/src/image", 3, Happening::Touched);
+    let (_, paths) = back_up_torn(&mut world).await;
+    assert!(!paths.is_empty());
+
+    world.files.deny("/src/image");
+    assert_eq!(back_up_torn(&mut world).await, (0, paths));
 }
 
 #[tokio::test]

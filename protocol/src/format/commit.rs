@@ -18,7 +18,7 @@ use crate::{
     ids::{ChunkId, ClientId, DomainId, LeaseId, PublicKey, RepositoryId, SeriesId, SnapshotId},
     limits,
     names::ObjectName,
-    replicated::{Coverage, Excluded, FileCounts},
+    replicated::{Coverage, Excluded, FileCounts, TornPaths},
     time::UnixMillis,
 };
 
@@ -195,6 +195,23 @@ impl CommitBody {
     pub fn with_coverage(mut self, coverage: &Coverage) -> Self {
         if *coverage != Coverage::default() {
             self.more.set(Self::COVERAGE, coverage);
+        }
+        self
+    }
+
+    /// The extension that holds the `TornPaths`, unless there are none.
+    const TORN_PATHS: u32 = 130;
+
+    /// The paths that the backup has stored torn. Clients before 0.9.0 state none.
+    pub fn torn_paths(&self) -> TornPaths {
+        // A list that cannot be read must not pass for a consistent backup.
+        self.more.read(MAGIC.name, Self::TORN_PATHS).map_or(TornPaths::TooMany, Option::unwrap_or_default)
+    }
+
+    /// The same commit with these torn paths.
+    pub fn with_torn_paths(mut self, paths: &TornPaths) -> Self {
+        if !paths.is_empty() {
+            self.more.set(Self::TORN_PATHS, paths);
         }
         self
     }

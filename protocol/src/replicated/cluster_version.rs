@@ -25,7 +25,7 @@
 //! - Level 12: an admin's statement can list purged snapshots again. The ledger keeps an escrow box of each algorithm.
 //!   The audit trail names the person for whom a key has signed. A suspect pack that a reindex has skipped is indexed
 //!   when it returns.
-//! - Level 13: retention keeps the last snapshot without torn files.
+//! - Level 13: whichever orchestrator leads, retention keeps the last consistent version of each torn path.
 
 use std::fmt;
 
@@ -89,7 +89,7 @@ pub const PERSON_CLAIMS: u8 = 12;
 pub const SPLIT_CHUNKS: u8 = 12;
 /// The level from which the return of a suspect pack that a reindex may have skipped requests another reindex.
 pub const RETURNED_PACKS: u8 = 12;
-/// The level from which retention keeps the last snapshot without torn files.
+/// The level from which every orchestrator keeps the last consistent version of each torn path.
 pub const TORN_SNAPSHOTS: u8 = 13;
 
 /// The inclusive range of cluster versions that a program supports.

@@ -63,5 +63,5 @@ pub use self::{
     runs::{RunKey, RunRecord},
     share::{Offer, Share},
     snapshot::SnapshotRecord,
-    torn::TornFiles,
+    torn::{TornFiles, TornPaths},
 };

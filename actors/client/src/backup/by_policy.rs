@@ -290,7 +290,7 @@ impl Client {
     /// reported while a backup by policy does protect the client. The next snapshot ends the health issue.
     #[env::boxed]
     pub async fn report_if_unprotected(&self, named_run: &Run, problems: &FileProblems) -> Result<(), Failure> {
-        let torn_count = problems.listed.iter().filter(|problem| problem.is_torn()).count() as u64;
+        let torn_count = problems.torn.count;
         if named_run.files > 0 && !is_mostly_unread(named_run, torn_count) {
             return Ok(());
         }

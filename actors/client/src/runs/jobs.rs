@@ -12,9 +12,7 @@ use protocol::{
 };
 use repo::BackupOutcome;
 
-use super::{
-    FinishedRun, NextRunOutlook, RunLog, failures, last_complete, paused_until, save_last_complete, torn_files,
-};
+use super::{FinishedRun, NextRunOutlook, RunLog, failures, last_complete, paused_until, save_last_complete};
 use crate::state::{
     self,
     formats::{JobLog, JobRuns},
@@ -185,7 +183,7 @@ pub(crate) async fn save_run(
         runs.last_backup = Some(recorded);
         runs.failing_since = failing_since;
         runs.series = series.or(runs.series);
-        runs.torn_files = outcome.map_or(runs.torn_files, torn_files::count);
+        runs.torn_files = outcome.map_or(runs.torn_files, |outcome| outcome.problems.torn.count);
         if RunOutcome::of(&run).protects() {
             runs.last_complete = Some(run.at);
         }

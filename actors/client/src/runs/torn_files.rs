@@ -64,11 +64,6 @@ impl BackupFileCounts {
     }
 }
 
-/// The number of files that changed while a backup read them.
-pub(super) fn count(outcome: &BackupOutcome) -> u64 {
-    outcome.problems.listed.iter().filter(|problem| problem.is_torn()).count() as u64
-}
-
 /// The counts for the status report.
 pub(crate) fn totals(env: &Env) -> TornFiles {
     BackupFileCounts::load(env, &state::TORN_FILES).totals()
@@ -78,7 +73,7 @@ impl Client {
     /// Records the torn files of a backup, under the backup lock. `digest` is `None` for a plain backup by policy,
     /// whose caller sends the report.
     pub(crate) async fn record_torn_files(&self, digest: Option<PathsDigest>, outcome: &BackupOutcome) {
-        self.record_count(&state::TORN_FILES, digest, count(outcome)).await;
+        self.record_count(&state::TORN_FILES, digest, outcome.problems.torn.count).await;
     }
 
     /// Records a count of a backup in a file of [`BackupFileCounts`].

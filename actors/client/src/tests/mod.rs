@@ -133,7 +133,7 @@ pub fn backup_outcome(files: u64, problems: u64) -> BackupOutcome {
         snapshot_id: record.id,
         stats: BackupStats { files, ..BackupStats::default() },
         not_stored: Default::default(),
-        problems: FileProblems { count: problems, listed: Vec::new() },
+        problems: FileProblems { count: problems, ..FileProblems::default() },
         shortfall: Default::default(),
         read_methods: Vec::new(),
     }

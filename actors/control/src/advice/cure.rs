@@ -41,6 +41,8 @@ pub enum Cure<'a> {
     Resume(&'a str),
     /// Gives a machine a setting.
     SetForClient(&'a str, &'a str),
+    /// Gives one job of a machine a setting.
+    SetForJob(&'a str, &'a str, &'a str),
     /// Gives a policy, such as `tag:web`, a setting.
     SetPolicy(&'a str, &'a str),
     /// Shows a machine's effective policy.
@@ -191,6 +193,9 @@ impl Cure<'_> {
             Self::Resume(client) => format!("nuthatch order resume client:{}", word(client)),
             Self::SetForClient(client, setting) => {
                 format!("nuthatch policy set client:{} {}", word(client), word(setting))
+            }
+            Self::SetForJob(client, job, setting) => {
+                format!("nuthatch policy set client:{} --job {} {}", word(client), word(job), word(setting))
             }
             Self::SetPolicy(policy, setting) => format!("nuthatch policy set {} {}", word(policy), word(setting)),
             Self::ExplainPolicy(client) => format!("nuthatch policy explain {}", word(client)),

@@ -26,8 +26,7 @@ impl MachineFacts<'_> {
                 system: report.system().unwrap_or_default(),
                 are_snapshots_off: self.policy.values.fs_snapshot == FsSnapshot::Off,
             };
-            let severity = if ignores_errors { Severity::Info } else { Severity::Warning };
-            issues.push(backups::torn_in_main(&self.command_argument(), facts, severity));
+            issues.push(backups::torn_in_main(&self.command_argument(), facts));
         }
         if report.cloud_only_count() > 0 {
             // Most Windows machines have some cloud-only files, so a warning for each would hide the real problems.

@@ -293,14 +293,16 @@ fn lapsed_paths_of_a_named_backup_are_file_errors() {
 }
 
 #[test]
-fn advice_for_torn_files_covers_an_omitted_journal_and_a_backup_of_named_paths() {
-    let mut world = World::new(&[]);
-    for named in [0, 1] {
-        world.record_runs(1, ran(1, None, 1).with_torn_files(TornFiles { by_policy: 1, named }));
-        let issues = world.health(1).unwrap().issues;
-        let advice = &issues.iter().find(|issue| issue.kind == IssueKind::Inconsistent).unwrap().advice;
-        assert!(advice.contains("journal, back up both. Otherwise"), "{advice}");
-        assert_eq!(advice.contains("named paths"), named > 0, "{advice}");
+fn torn_files_leave_a_machine_unprotected_even_if_the_policy_ignores_file_errors() {
+    let mut world = World::new(&["file_errors=ignore"]);
+    world.back_up(1, true);
+    for (by_policy, named, is_protected) in [(1, 0, false), (0, 1, false), (0, 0, true)] {
+        world.record_runs(1, ran(1, None, by_policy).with_torn_files(TornFiles { by_policy, named }));
+        let mut health = world.health(1).unwrap();
+        health.issues.retain(|issue| issue.kind == IssueKind::Inconsistent);
+        let verdict = MachineVerdict::of(&health);
+        assert_eq!((verdict.is_protected, verdict.needs_attention()), (is_protected, !is_protected));
+        assert_eq!(health.issues.iter().any(|issue| issue.advice.contains("named paths")), named > 0);
     }
 }
 

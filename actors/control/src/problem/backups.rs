@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use protocol::{
+    job::JobName,
     replicated::{Cause, HealthIssue, IssueKind, Severity},
     system::System,
     time::UnixMillis,
@@ -230,21 +231,7 @@ pub fn missed(count: u32) -> HealthIssue {
         .into_issue(IssueKind::Missed)
 }
 
-fn torn(files: u64) -> ProblemText {
-    ProblemText::new(match files {
-        1 => "1 file changed while it was backed up, and may be unusable after a restore.".to_owned(),
-        _ => format!("{files} files changed while they were backed up, and may be unusable after a restore."),
-    })
-}
-
-pub fn torn_in_job(client: &str, files: u64, severity: Severity) -> HealthIssue {
-    torn(files)
-        .step(format!("For the paths, run {}.", Cure::Diagnose(client)))
-        .otherwise("Set `fs_snapshot=auto` for the job, or dump databases with a hook and exclude their files.")
-        .into_issue_as(IssueKind::Inconsistent, severity)
-}
-
-/// The facts about files that changed while `main` or a backup of named paths read them.
+/// The facts about the torn files of a job, or of backups of named paths.
 #[derive(Debug, Clone, Copy)]
 pub struct TornFileFacts {
     pub files: u64,
@@ -253,33 +240,52 @@ pub struct TornFileFacts {
     pub are_snapshots_off: bool,
 }
 
-/// The issue of files that changed while `main` or a backup of named paths read them. A report has only their number,
-/// so the advice must fit every reason.
-pub fn torn_in_main(client: &str, facts: TornFileFacts, severity: Severity) -> HealthIssue {
-    let remedy = match facts.system {
-        System::Windows => "Otherwise check with `nuthatch self-test` that shadow copies work there. They are used \
-                            unless the policy has `fs_snapshot=off`."
-            .into(),
-        System::MacOs => "Otherwise dump databases with a hook and exclude their files.".into(),
-        _ if facts.are_snapshots_off => format!(
-            "Otherwise run {}, or dump databases with a hook and exclude their files.",
-            Cure::SetForClient(client, "fs_snapshot=auto")
-        ),
-        _ => "Otherwise move the files to Btrfs, LVM or ZFS, or dump them with a hook and exclude them. The same \
-              command says why no file system snapshot was used."
-            .to_owned(),
+/// A report has only the number of torn files, so the advice must fit every reason. `listing` says where to find them.
+fn torn(client: &str, facts: TornFileFacts, listing: String, turn_on_snapshots: Cure<'_>) -> ProblemText {
+    let headline = match facts.files {
+        1 => "1 file or database changed while it was backed up, and may be unusable after a restore.".to_owned(),
+        files => {
+            format!(
+                "{files} files or databases changed while they were backed up, and may be unusable after a restore."
+            )
+        }
     };
-    let mut problem = torn(facts.files)
-        .step(format!("{} on the machine lists the files, each with the reason.", Cure::ShowLatest))
-        .otherwise("If the backup leaves out a database's journal, back up both.")
-        .otherwise(remedy);
+    let snapshots = match facts.system {
+        System::MacOs => String::new(),
+        System::Windows if facts.are_snapshots_off => format!(", or run {turn_on_snapshots}"),
+        System::Windows => ", or check with `nuthatch self-test` that shadow copies work there".to_owned(),
+        _ if facts.are_snapshots_off => {
+            format!(". If the files are on Btrfs, LVM or ZFS, run {turn_on_snapshots} instead")
+        }
+        _ => ", or move the files to Btrfs, LVM or ZFS".to_owned(),
+    };
+    ProblemText::new(headline)
+        .step(listing)
+        .otherwise("If a reason names a remedy, follow it.")
+        .otherwise(format!("Otherwise stop the program that writes them during backups{snapshots}."))
+        .otherwise(format!(
+            "To accept the risk for a path, run {}. Each step takes effect with the next backup.",
+            Cure::SetForClient(client, "allow_inconsistent+=PATH")
+        ))
+}
+
+pub fn torn_in_job(client: &str, job: &JobName, facts: TornFileFacts) -> HealthIssue {
+    let listing = format!("For the paths and the reasons, run {}.", Cure::Diagnose(client));
+    let turn_on_snapshots = Cure::SetForJob(client, job.as_str(), "fs_snapshot=auto");
+    torn(client, facts, listing, turn_on_snapshots).into_issue(IssueKind::Inconsistent)
+}
+
+/// The issue of files that changed while `main` or a backup of named paths read them.
+pub fn torn_in_main(client: &str, facts: TornFileFacts) -> HealthIssue {
+    let listing = format!("{} on the machine lists the paths, each with the reason.", Cure::ShowLatest);
+    let mut problem = torn(client, facts, listing, Cure::SetForClient(client, "fs_snapshot=auto"));
     if facts.is_in_named_paths {
         problem = problem.otherwise(
             "A backup of named paths has such files. If it is not the latest, give its id instead. This issue ends \
              when the same paths or the policy's sources are backed up without such files.",
         );
     }
-    problem.into_issue_as(IssueKind::Inconsistent, severity)
+    problem.into_issue(IssueKind::Inconsistent)
 }
 
 pub fn cloud_only(items: u64, severity: Severity) -> HealthIssue {

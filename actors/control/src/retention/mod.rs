@@ -15,11 +15,13 @@ mod evidence;
 mod exclusions;
 mod holds;
 mod jobs;
+mod last_consistent;
 mod loss_periods;
 mod measured;
 mod other_series;
 mod partial;
 mod rules;
+mod signed;
 #[cfg(test)]
 mod tests;
 pub mod thresholds;
@@ -44,6 +46,7 @@ pub use self::{
     jobs::RetentionByJob,
     partial::PartialChange,
     rules::{DatedSnapshot, KeepReason},
+    signed::{SignedCommits, SignedFacts},
 };
 use crate::{
     Ledger, RecordSet,
@@ -58,9 +61,6 @@ pub use crate::{
 
 /// The override by which a preview treats all imports as accepted. It is not a policy field.
 pub const ACCEPT_IMPORTS: &str = "accept_imports";
-
-/// The dates in commit objects whose signatures were verified. A commit that is lost or damaged has none.
-pub type SignedDates = BTreeMap<SnapshotId, UnixMillis>;
 
 /// Whether any policy sets a field that `is_wanted` names.
 pub fn any_policy_sets(records: &RecordSet, is_wanted: impl Fn(&str) -> bool) -> bool {
@@ -184,12 +184,16 @@ impl RetentionHistory {
     }
 
     /// The reasons for keeping each judged snapshot. One without any expires.
-    pub fn keep_reasons(&self, signed_dates: &SignedDates) -> BTreeMap<SnapshotId, BTreeSet<KeepReason>> {
+    pub fn keep_reasons(&self, signed: &SignedCommits) -> BTreeMap<SnapshotId, BTreeSet<KeepReason>> {
         let judged = || self.judged_snapshots().map(|(snapshot, _)| snapshot);
         let by_ledger = self.apply_rules(judged(), |snapshot| Some(snapshot.taken_at()), &self.damaged);
-        let by_client =
-            self.apply_rules(judged(), |snapshot| signed_dates.get(&snapshot.id).copied(), &BTreeSet::new());
+        let by_client = self.apply_rules(
+            judged(),
+            |snapshot| signed.get(&snapshot.id).map(|facts| facts.taken_at),
+            &BTreeSet::new(),
+        );
         let kept_for_disk = self.kept_for_lost_disks();
+        let last_consistent = self.last_consistent_snapshots(signed);
 
         let mut all = BTreeMap::new();
         for (snapshot, disposition) in self.judged_snapshots() {
@@ -204,6 +208,9 @@ impl RetentionHistory {
             if self.read_by_recovery.contains(id) {
                 reasons.insert(KeepReason::Recovering);
             }
+            if last_consistent.contains(id) {
+                reasons.insert(KeepReason::LastConsistent);
+            }
             reasons.extend(self.holds.held.get(id));
 
             // The other reasons are precautions. Only the first is given, and only if nothing else keeps the snapshot.
@@ -216,7 +223,7 @@ impl RetentionHistory {
             }
             all.insert(*id, reasons);
         }
-        self.keep_damaged_together(signed_dates, &mut all);
+        self.keep_damaged_together(signed, &mut all);
         all
     }
 
@@ -226,7 +233,7 @@ impl RetentionHistory {
     /// be found damaged, and expire again, without end.
     fn keep_damaged_together(
         &self,
-        signed_dates: &SignedDates,
+        signed: &SignedCommits,
         reasons_by_id: &mut BTreeMap<SnapshotId, BTreeSet<KeepReason>>,
     ) {
         let Some(holds) = self.holds_if_whole.clone() else { return };
@@ -236,7 +243,7 @@ impl RetentionHistory {
 
         // This is the evaluation that would follow their expiry.
         let whole = Self { holds, holds_if_whole: None, damaged: BTreeSet::new(), ..self.clone() };
-        let if_whole = whole.keep_reasons(signed_dates);
+        let if_whole = whole.keep_reasons(signed);
         let is_kept = |snapshot: &&SnapshotRecord| {
             [&*reasons_by_id, &if_whole]
                 .iter()
@@ -287,8 +294,8 @@ impl RetentionHistory {
 
     /// The commands that bring the ledger's marks in line with the policy. They expire the snapshots that nothing
     /// keeps, and restore the expired ones that are kept again.
-    pub fn expiries(&self, signed_dates: &SignedDates) -> Vec<Expiry> {
-        let reasons = self.keep_reasons(signed_dates);
+    pub fn expiries(&self, signed: &SignedCommits) -> Vec<Expiry> {
+        let reasons = self.keep_reasons(signed);
         let mut expiries = Vec::<Expiry>::new();
         for (snapshot, disposition) in self.judged_snapshots() {
             let is_kept = reasons.get(&snapshot.id).is_some_and(|reasons| !reasons.is_empty());
@@ -327,16 +334,16 @@ impl RetentionHistory {
 
     /// The expired snapshots that the signed policy keeps by their signed dates. Adding snapshots to an evaluation
     /// never makes it keep more of the others, so later snapshots cannot turn an honest expiry into one of these.
-    pub fn unjustified_expiries(&self, signed_dates: &SignedDates, now: UnixMillis) -> Vec<SnapshotId> {
+    pub fn unjustified_expiries(&self, signed: &SignedCommits, now: UnixMillis) -> Vec<SnapshotId> {
         // A lost commit may have been the one that displaced them. The mark reports the loss.
-        if !self.rules.is_off()
-            && self.checkable_snapshots(now).any(|(snapshot, _)| !signed_dates.contains_key(&snapshot.id))
+        if !self.rules.is_off() && self.checkable_snapshots(now).any(|(snapshot, _)| !signed.contains_key(&snapshot.id))
         {
             return Vec::new();
         }
         let all = self.checkable_snapshots(now).map(|(snapshot, _)| snapshot);
-        let signed_date =
-            |snapshot: &SnapshotRecord| Some(signed_dates.get(&snapshot.id).copied().unwrap_or(snapshot.taken_at()));
+        let signed_date = |snapshot: &SnapshotRecord| {
+            Some(signed.get(&snapshot.id).map_or(snapshot.taken_at(), |facts| facts.taken_at))
+        };
         let kept = self.apply_rules(all, signed_date, &BTreeSet::new());
 
         let mut unjustified = Vec::new();

@@ -81,6 +81,8 @@ pub enum KeepReason {
     AtRisk,
     /// The rules keep it among the snapshots that have a source or disk which later ones lack.
     HasMissingSource,
+    /// It has the last consistent version of a file or database that later backups have stored torn.
+    LastConsistent,
     /// It or its successor has not been measured, so it may yet be held.
     Unmeasured,
     /// It is imported, and no admin has accepted that retention applies to it.
@@ -139,6 +141,7 @@ impl fmt::Display for KeepReason {
             Self::BeforeExclusion => "has files that the policy now excludes",
             Self::AtRisk => "later backups lack much of its data",
             Self::HasMissingSource => "has a source or disk that later backups lack",
+            Self::LastConsistent => "last consistent version of a torn file",
             Self::Unmeasured => "not yet compared with the next backup",
             Self::Imported => "imported",
             Self::ImportedLast => "imported last",

@@ -18,7 +18,7 @@ use crate::{
     prune::check_may_delete,
     reads::ClientReads,
     requests::{AuthorizedCaller, await_cluster_version, propose_when_supported},
-    retention::{judged_dates, measured_history, pin_requests},
+    retention::{judged_facts, measured_history, pin_requests},
 };
 
 /// Separated machines that one review names.
@@ -43,7 +43,7 @@ pub async fn replica_review(context: &Context, call: wire::ReviewSnapshots) -> R
         context.adopt_committed_policies().await?;
         let reads = ClientReads::unshared(&context.env);
         let history = measured_history(context, &call.client, overrides, MEASURE_TIMEOUT, &reads).await?;
-        reasons = history.keep_reasons(&judged_dates(context, &history, &reads).await?);
+        reasons = history.keep_reasons(&judged_facts(context, &history, &reads).await?);
         if overrides.iter().any(|(name, _)| name == retention::ACCEPT_IMPORTS) {
             requested_pins = pin_requests(context, &history, &reads).await?;
         }

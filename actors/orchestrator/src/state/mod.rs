@@ -15,7 +15,6 @@ use protocol::{
     ids::RepositoryId,
     names::ObjectName,
     record::{Slot, Target},
-    time::UnixMillis,
 };
 
 /// The last ledger backup in each copy. A copy has no entry while the backup that it wanted is being written.
@@ -39,11 +38,4 @@ impl Default for RejectedRecipients {
     fn default() -> Self {
         Self(SingleWriter::new(BTreeMap::new()))
     }
-}
-
-/// The statements in a commit object that retention needs.
-#[derive(Debug, Clone, Copy)]
-pub struct SignedFacts {
-    pub taken_at: UnixMillis,
-    pub requests_pin: bool,
 }

@@ -21,7 +21,7 @@ use crate::{
     mark::PruneActivity,
     prune::{census, is_archive},
     reads::ClientReads,
-    retention::{current_history, signed_dates},
+    retention::{current_history, signed_facts},
 };
 
 /// The delay after the start, and between a finding and its confirmation, in seconds.
@@ -119,8 +119,8 @@ async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
             let history = current_history(context, &client, &[])?;
             let now = context.env.clock.now();
             let checkable: Vec<_> = history.checkable_snapshots(now).map(|(snapshot, _)| snapshot.clone()).collect();
-            let dates = signed_dates(context, &client, checkable, &ClientReads::direct()).await?;
-            Ok::<_, Failure>(history.unjustified_expiries(&dates, now))
+            let signed = signed_facts(context, &client, checkable, &ClientReads::direct()).await?;
+            Ok::<_, Failure>(history.unjustified_expiries(&signed, now))
         };
         match unjustified.await.as_deref() {
             Ok([]) => {}

@@ -17,6 +17,7 @@ mod rules;
 mod scan;
 mod shortfall;
 mod sources;
+mod torn_paths;
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 

@@ -29,11 +29,10 @@ impl BackupOutcome {
     pub fn run_counts(&self) -> Run {
         let listed = &self.problems.listed;
         let attribute_problems = listed.iter().filter(|problem| problem.is_about_attributes()).count() as u64;
-        let torn_files = listed.iter().filter(|problem| problem.is_torn()).count() as u64;
         let file_problems = self.problems.count.saturating_sub(attribute_problems) + self.shortfall.unnamed_files;
         // Lost attributes make a run incomplete, for which a `Run` needs a problem. They never add to the unread files,
         // which could then outnumber the stored ones and leave the machine unprotected.
-        let lacks_only_attributes = attribute_problems > 0 && file_problems == torn_files;
+        let lacks_only_attributes = attribute_problems > 0 && file_problems == self.problems.torn.count;
         Run {
             files: self.stats.files.saturating_sub(self.shortfall.kept_files),
             problems: file_problems + u64::from(lacks_only_attributes),

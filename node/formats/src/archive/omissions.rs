@@ -22,7 +22,7 @@ pub(super) fn backup_errors(named: &[PathProblem], total: u64, paths: &[&Path]) 
         paths.any(|path| file.starts_with(path) || is_windows(path) && starts_with_ignoring_case(file, path))
     };
     let named: Vec<PathProblem> = named.iter().filter(|problem| is_below(Path::new(&problem.path))).cloned().collect();
-    FileProblems { count: unnamed + named.len() as u64, listed: named }
+    FileProblems { count: unnamed + named.len() as u64, listed: named, ..FileProblems::default() }
 }
 
 /// The text of the list of missing files. It is empty if nothing is missing.

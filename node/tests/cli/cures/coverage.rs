@@ -7,7 +7,8 @@ use protocol::replicated::IssueKind;
 
 use self::Test::{Followed, Judged, StepsOnly, Typed};
 use super::{
-    access, checks, damage, disks, fleet, judged, limits, locations, machines, orchestrators, pasted, storages, upkeep,
+    access, checks, damage, disks, fleet, judged, limits, locations, machines, orchestrators, pasted, storages, torn,
+    upkeep,
 };
 
 /// A test function, by how much it shows.
@@ -70,7 +71,10 @@ fn test_of_issue(kind: &IssueKind) -> Test {
         IssueKind::Outdated | IssueKind::Behind | IssueKind::UpgradeFailed | IssueKind::Policy => {
             Judged(judged::ledger_state::an_upgrade_cures_the_issues_of_an_old_program)
         }
-        IssueKind::Inconsistent | IssueKind::CloudOnly | IssueKind::Missed => {
+        IssueKind::Inconsistent => {
+            Followed(torn::advice_cures_a_torn_file_whose_last_consistent_snapshot_stays_meanwhile)
+        }
+        IssueKind::CloudOnly | IssueKind::Missed => {
             Judged(judged::ledger_state::a_flawless_backup_ends_the_issues_of_the_last_one)
         }
         IssueKind::Unchecked | IssueKind::Unscheduled => {
@@ -114,6 +118,7 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
         Cure::AbandonRecovery => Followed(machines::unfinished_recovery_ends_when_it_is_repeated_or_abandoned),
         Cure::ReplaceKit => Followed(machines::advice_cures_a_kit_that_somebody_else_has_used),
         Cure::Check(..) => Followed(checks::scheduled_checks_state_what_they_read_and_find_a_flipped_bit),
+        Cure::SetForJob(..) => Followed(torn::advice_cures_a_torn_file_whose_last_consistent_snapshot_stays_meanwhile),
         Cure::Unsilence(..) | Cure::SetForClient(..) | Cure::Pause(..) | Cure::Resume(..) => {
             Followed(fleet::advice_cures_the_states_of_a_schedule)
         }

@@ -17,6 +17,7 @@ mod orchestrators;
 mod pasted;
 mod space;
 mod storages;
+mod torn;
 mod upkeep;
 
 use crate::support::fleet::{Fleet, put};

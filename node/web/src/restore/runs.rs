@@ -308,7 +308,7 @@ mod tests {
     #[test]
     fn a_restore_is_shown_as_complete_only_if_nothing_is_left_out() {
         let whole = RestoreOutcome { files: 1, ..RestoreOutcome::default() };
-        let problems = FileProblems { count: 1, listed: Vec::new() };
+        let problems = FileProblems { count: 1, ..FileProblems::default() };
         for (outcome, has_all_jobs, tone) in [
             (whole.clone(), true, "good"),
             (whole.clone(), false, "warning"),

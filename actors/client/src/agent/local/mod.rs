@@ -331,9 +331,13 @@ fn saved_status(env: &Env, terms: LocalUserPolicy, is_scheduled: bool, mut answe
     status =
         status.with_jobs(&jobs::health_of_jobs(&all_runs, answer.assessment.as_ref(), is_scheduled, env.clock.now()));
     if let Some(assessment) = &mut answer.assessment {
-        // The report of the recovery may not have reached the orchestrators.
+        // The reports of a recovery and of torn files may not have reached the orchestrators.
         if crate::UnfinishedRecovery::load(env).is_some() {
             assessment.add_unfinished_recovery();
+        }
+        let is_job_torn = all_runs.iter().any(|(_, runs)| runs.torn_files > 0);
+        if is_job_torn || crate::runs::torn_files::totals(env) != Default::default() {
+            assessment.add_torn_files();
         }
         status.more.set(ClusterAssessment::EXTENSION, &*assessment);
     }

@@ -8,8 +8,8 @@ use protocol::{
 use super::JobFacts;
 use crate::{
     Ledger,
-    policy::FileErrors,
-    problem::backups,
+    policy::{FileErrors, FsSnapshot},
+    problem::backups::{self, TornFileFacts},
     run_outcome::{RunOutcome, is_mostly_unread},
 };
 
@@ -86,8 +86,12 @@ impl JobFacts<'_> {
         if self.report.torn_files == 0 || self.policy.name.is_main() {
             return None;
         }
-        let values = &self.policy.values;
-        let severity = if values.file_errors == FileErrors::Ignore { Severity::Info } else { Severity::Warning };
-        Some(backups::torn_in_job(&self.machine.command_argument(), self.report.torn_files, severity))
+        let facts = TornFileFacts {
+            files: self.report.torn_files,
+            is_in_named_paths: false,
+            system: self.machine.report.and_then(|report| report.system()).unwrap_or_default(),
+            are_snapshots_off: self.policy.values.fs_snapshot == FsSnapshot::Off,
+        };
+        Some(backups::torn_in_job(&self.machine.command_argument(), &self.policy.name, facts))
     }
 }

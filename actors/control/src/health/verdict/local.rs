@@ -67,6 +67,11 @@ impl ClusterAssessment {
         add_issue_once(self.health.get_or_insert_default(), Some(IssueKind::Recovering));
     }
 
+    /// Adds that a recent backup has torn files, which the machine knows first.
+    pub fn add_torn_files(&mut self) {
+        add_issue_once(self.health.get_or_insert_default(), Some(IssueKind::Inconsistent));
+    }
+
     /// Records that the orchestrators refuse the machine's keys, so that every backup fails.
     pub fn locked_out(at: UnixMillis, last: Option<Self>) -> Self {
         let reported_backup = last.as_ref().and_then(|last| last.reported_backup);

@@ -148,8 +148,8 @@ pub struct MachineVerdict {
     pub issues: Vec<IssueKind>,
     /// Its last good backup.
     pub last_good: LastGoodBackup,
-    /// Whether it has a complete snapshot and no critical issue, its last backup has files, no recovery is unfinished,
-    /// it is not locked out, and it has come back after a rebuild.
+    /// Whether it has a complete snapshot and no critical issue, its last backup has files and no torn ones,
+    /// no recovery is unfinished, it is not locked out, and it has come back after a rebuild.
     pub is_protected: bool,
     /// Whether it is unprotected only because it has not come back since a rebuild.
     pub is_not_back: bool,
@@ -185,7 +185,7 @@ impl MachineVerdict {
             None if is_awaited => HealthGrade::Warning,
             None => HealthGrade::Good,
         };
-        let lacks_files = has(IssueKind::Empty) || has(IssueKind::Recovering);
+        let lacks_files = has(IssueKind::Empty) || has(IssueKind::Recovering) || has(IssueKind::Inconsistent);
         let is_backed_up = health.newest.is_some() && grade > HealthGrade::Critical && !lacks_files && !is_locked_out;
         Self {
             grade,

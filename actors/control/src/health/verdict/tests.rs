@@ -47,6 +47,14 @@ fn a_machine_that_is_not_back_after_a_rebuild_is_not_protected() {
 }
 
 #[test]
+fn machine_that_knows_of_torn_files_before_the_orchestrators_is_not_protected() {
+    let mut assessment = ClusterAssessment::new(NOW, Some(good()));
+    assessment.add_torn_files();
+    let verdict = LocalVerdict::of(&assessed(assessment.health.unwrap()), NOW).machine;
+    assert_eq!((verdict.name(), verdict.is_protected), ("inconsistent", false));
+}
+
+#[test]
 fn a_locked_out_machine_is_not_protected_and_keeps_the_name_of_its_worst_issue() {
     let awaited = good().with_awaited_since_rebuild(true);
     for (mut health, name) in
@@ -65,7 +73,7 @@ fn user_and_admin_get_the_same_verdict_for_every_issue_online_and_offline() {
         for severity in [Info, Warning, Critical] {
             let health = health(kind.clone(), severity);
             let of_admin = MachineVerdict::of(&health);
-            let lacks_files = matches!(kind, IssueKind::Empty | IssueKind::Recovering);
+            let lacks_files = matches!(kind, IssueKind::Empty | IssueKind::Recovering | IssueKind::Inconsistent);
             assert_eq!(of_admin.is_protected, severity != Critical && !lacks_files, "{kind}");
 
             let status = assessed(health);

@@ -15,7 +15,7 @@ use super::imports::{ledger, records};
 use crate::{
     Ledger, RecordSet,
     policy::FieldChange,
-    retention::{KeepReason, RetentionHistory},
+    retention::{KeepReason, RetentionHistory, SignedFacts},
     testing::*,
 };
 
@@ -72,7 +72,7 @@ fn many_expiries_are_split_into_commands_that_other_orchestrators_can_decode() {
         snapshot.commit.sequence = sequence;
         history.snapshots.push((snapshot, None));
     }
-    let signed = history.snapshots.iter().map(|(snapshot, _)| (snapshot.id, snapshot.at)).collect();
+    let signed = history.snapshots.iter().map(|(snapshot, _)| (snapshot.id, SignedFacts::at(snapshot.at))).collect();
     let decoded = |expiry: &Expiry| codec::decode::<Expiry>("expiry", &codec::encode(expiry)).unwrap();
     let counts: Vec<usize> = history.expiries(&signed).iter().map(|expiry| decoded(expiry).expire.len()).collect();
     assert_eq!(counts, [limits::MARKS_AT_ONCE, 1]);
@@ -83,7 +83,7 @@ fn expire_and_attest(ledger: &mut Ledger, damaged: &[u64]) -> Vec<u64> {
     let history = history(&records(&["keep_last=1", "retention_holds=false"]), ledger).unwrap();
     let snapshots = || history.snapshots.iter().map(|(snapshot, _)| snapshot);
     let mut changed = Vec::new();
-    for expiry in history.expiries(&snapshots().map(|snapshot| (snapshot.id, snapshot.at)).collect()) {
+    for expiry in history.expiries(&snapshots().map(|snapshot| (snapshot.id, SignedFacts::at(snapshot.at))).collect()) {
         changed.extend(expiry.expire.iter().chain(&expiry.restore));
         apply(ledger, 1, Command::ExpireSnapshots { expiry }).unwrap();
     }

@@ -19,7 +19,13 @@ use super::{
     keys::{FIRST_DEPOSIT, KITS, deposit, succeed},
     retention::{change_disposition, run_until},
 };
-use crate::{Ledger, RecordSet, health::HealthJudge, policy::FieldChange, retention::RetentionHistory, testing::*};
+use crate::{
+    Ledger, RecordSet,
+    health::HealthJudge,
+    policy::FieldChange,
+    retention::{RetentionHistory, SignedFacts},
+    testing::*,
+};
 
 const DAY: u64 = 86_400_000;
 
@@ -85,7 +91,7 @@ impl Machine {
 
     pub fn retain(&mut self) -> Vec<&SnapshotRecord> {
         let history = self.history();
-        let signed = history.snapshots.iter().map(|(it, _)| (it.id, it.taken_at())).collect();
+        let signed = history.snapshots.iter().map(|(it, _)| (it.id, SignedFacts::at(it.taken_at()))).collect();
         for expiry in history.expiries(&signed) {
             self.apply(Command::ExpireSnapshots { expiry });
         }

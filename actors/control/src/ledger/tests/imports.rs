@@ -15,7 +15,7 @@ use crate::{
     Ledger, RecordSet,
     health::HealthJudge,
     policy::FieldChange,
-    retention::{ACCEPT_IMPORTS, RetentionHistory, SignedDates},
+    retention::{ACCEPT_IMPORTS, RetentionHistory, SignedCommits, SignedFacts},
     snapshots::in_time_order,
     testing::*,
 };
@@ -77,7 +77,8 @@ pub(super) fn accept(records: &mut RecordSet, through: LeaseId) {
 /// The sequence numbers of the snapshots that retention lets expire.
 fn expiring(records: &RecordSet, ledger: &Ledger, overrides: &[(String, String)]) -> Vec<u64> {
     let history = RetentionHistory::of((records, ledger), &client(0), overrides, UnixMillis(1000 * DAY)).unwrap();
-    let signed: SignedDates = history.snapshots.iter().map(|(it, _)| (it.id, it.taken_at())).collect();
+    let signed: SignedCommits =
+        history.snapshots.iter().map(|(it, _)| (it.id, SignedFacts::at(it.taken_at()))).collect();
     history.expiries(&signed).into_iter().flat_map(|expiry| expiry.expire).collect()
 }
 

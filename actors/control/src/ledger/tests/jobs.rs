@@ -5,7 +5,7 @@ use protocol::{record::Selector, time::UnixMillis};
 use super::imports::ledger;
 use crate::{
     RecordSet,
-    retention::{RetentionHistory, SignedDates},
+    retention::{RetentionHistory, SignedCommits, SignedFacts},
     testing::*,
 };
 
@@ -14,10 +14,10 @@ const DAY: u64 = 86_400_000;
 /// The numbers of snapshots that stay of `main` and of `db`, of five each.
 fn kept(settings: &[&str], overrides: &[(&str, &str)]) -> [usize; 2] {
     let mut ledger = ledger();
-    let mut signed = SignedDates::new();
+    let mut signed = SignedCommits::new();
     let all_series = [series_id(0), series_of_job("db")];
     let ids = [1, 2, 3, 4, 5].map(|day| all_series.map(|series| (back_up_in(&mut ledger, series, day * DAY), day)));
-    signed.extend(ids.iter().flatten().map(|(id, day)| (*id, UnixMillis(day * DAY))));
+    signed.extend(ids.iter().flatten().map(|(id, day)| (*id, SignedFacts::at(UnixMillis(day * DAY)))));
 
     let mut records = RecordSet::new(cluster(), key(ROOT));
     records.insert(keyset(1));

@@ -14,6 +14,7 @@ mod holds;
 mod imports;
 mod jobs;
 mod keys;
+mod last_consistent;
 mod last_good;
 mod pack_sources;
 mod readers;

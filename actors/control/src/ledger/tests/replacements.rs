@@ -18,7 +18,7 @@ use super::{changes::Series, code, holds::Machine, imports::records};
 use crate::{
     Ledger,
     prune::{DuePurges, InheritedSnapshots},
-    retention::KeepReason,
+    retention::{KeepReason, SignedFacts},
     testing::*,
 };
 
@@ -98,7 +98,7 @@ impl Machine {
     /// The reasons for keeping the snapshot of each day that retention judges, and the day of the next backup's parent.
     fn verdicts(&self) -> (BTreeMap<u64, BTreeSet<KeepReason>>, Option<u64>) {
         let history = self.history();
-        let signed = history.snapshots.iter().map(|(it, _)| (it.id, it.taken_at())).collect();
+        let signed = history.snapshots.iter().map(|(it, _)| (it.id, SignedFacts::at(it.taken_at()))).collect();
         let all = self.ledger.history(&client(0));
         let day_of = |id: SnapshotId| all.iter().find(|it| it.id == id).unwrap().taken_at().0 / DAY;
         let reasons = history.keep_reasons(&signed).into_iter().map(|(id, reasons)| (day_of(id), reasons)).collect();

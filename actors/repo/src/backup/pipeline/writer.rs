@@ -38,6 +38,7 @@ use crate::{
         },
         parents::newly_excluded::LastCompleteSnapshot,
         resume::{adopt_packs::AdoptedPacks, journal::StoredPack},
+        torn_paths,
     },
     context::RepoContext,
     encrypt::ChunkEncryptor,
@@ -483,6 +484,7 @@ impl WriterState {
             more: Extensions::default(),
         }
         .with_coverage(&coverage)
+        .with_torn_paths(&torn_paths::of_backup(keys, &problems, &self.predecessor.torn_paths))
         .with_stored_key(keys.stored_key.as_ref())
         .with_file_counts(import.is_none().then_some(file_counts))
         .with_counts_across_rotations(import.is_none() && keys.domain.generation > 0)

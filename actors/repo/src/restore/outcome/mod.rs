@@ -95,7 +95,7 @@ impl RestoreOutcome {
         let count = self.problems.count.saturating_sub(self.limitations.problems.count);
         // The problems of the limitations are at the end of the list.
         let named = self.problems.listed.iter().take(usize::try_from(count).unwrap_or(usize::MAX));
-        FileProblems { count, listed: named.cloned().collect() }
+        FileProblems { count, listed: named.cloned().collect(), ..FileProblems::default() }
     }
 
     pub(super) fn record_kept(&mut self, path: &Path) {

@@ -43,9 +43,9 @@ const RETRY_BUDGET: Duration = Duration::from_secs(4);
 /// Show the health of the cluster and what needs attention.
 ///
 /// The first line gives the overall health and the number of protected machines. A machine is protected if it has a
-/// complete snapshot with files and no critical issue, such as a late backup. Each issue follows with its next step, and
-/// then the space of each storage, the age of its copies and the list of orchestrators. With several orchestrators, the
-/// last lines say whether one can be stopped, and name any single point of failure.
+/// complete snapshot with files, no torn file and no critical issue, such as a late backup. Each issue follows with its
+/// next step, and then the space of each storage, the age of its copies and the list of orchestrators. With several
+/// orchestrators, the last lines say whether one can be stopped, and name any single point of failure.
 ///
 /// On an enrolled machine without an operator's directory, `nuthatch status` shows that machine's backups instead.
 ///

@@ -56,7 +56,7 @@ fn a_restore_fails_if_it_had_files_to_restore_and_has_restored_none() {
     let nothing = RestoreOutcome::default();
     assert!(report::total_failure(&nothing).is_none());
     for outcome in [
-        RestoreOutcome { problems: FileProblems { count: 1, listed: Vec::new() }, ..nothing.clone() },
+        RestoreOutcome { problems: FileProblems { count: 1, ..FileProblems::default() }, ..nothing.clone() },
         RestoreOutcome { skipped_data_dirs: vec!["/data".into()], ..nothing.clone() },
         RestoreOutcome { has_excluded: true, ..nothing },
     ] {

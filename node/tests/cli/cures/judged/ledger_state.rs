@@ -108,7 +108,7 @@ pub fn a_flawless_backup_ends_the_issues_of_the_last_one() {
     let back_up = |machine: &mut Machine| machine.back_up(|report| report);
 
     machine.back_up(|report| report.with_torn_files(TornFiles { by_policy: 1, named: 0 }));
-    machine.cure(IssueKind::Inconsistent, "with a hook and exclude", back_up);
+    machine.cure(IssueKind::Inconsistent, "stop the program that writes them", back_up);
 
     machine.back_up(|report| report.with_cloud_only(3));
     machine.cure(IssueKind::CloudOnly, "available offline", back_up);

@@ -8,7 +8,7 @@ use protocol::{
 use super::*;
 use crate::{
     ledger::tests::imports::{accept, records},
-    retention::{RetentionHistory, SignedDates},
+    retention::{RetentionHistory, SignedCommits, SignedFacts},
     snapshots::HoldFlags,
 };
 
@@ -24,8 +24,12 @@ impl Site {
     }
 
     /// The dates of a client whose clock is right.
-    fn signed_dates(&self) -> SignedDates {
-        self.ledger.history(&client(0)).into_iter().map(|snapshot| (snapshot.id, snapshot.taken_at())).collect()
+    fn signed_dates(&self) -> SignedCommits {
+        self.ledger
+            .history(&client(0))
+            .into_iter()
+            .map(|snapshot| (snapshot.id, SignedFacts::at(snapshot.taken_at())))
+            .collect()
     }
 
     fn expiring(&self) -> Vec<u64> {
@@ -41,7 +45,7 @@ impl Site {
     }
 }
 
-fn expiring_in(history: &RetentionHistory, signed_dates: &SignedDates) -> Vec<u64> {
+fn expiring_in(history: &RetentionHistory, signed_dates: &SignedCommits) -> Vec<u64> {
     history.expiries(signed_dates).into_iter().flat_map(|expiry| expiry.expire).collect()
 }
 
@@ -52,7 +56,7 @@ fn snapshot_expires_only_if_its_signed_date_agrees() {
 
     let mut signed_dates = site.signed_dates();
     signed_dates.remove(&site.snapshot(1).id);
-    signed_dates.insert(site.snapshot(2).id, site.in_days(1));
+    signed_dates.insert(site.snapshot(2).id, SignedFacts::at(site.in_days(1)));
     assert_eq!(expiring_in(&site.history(&[]), &signed_dates), [3]);
 }
 

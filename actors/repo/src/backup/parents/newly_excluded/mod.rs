@@ -15,7 +15,7 @@ use protocol::{
     },
     limits,
     path::PathBuf,
-    replicated::Excluded,
+    replicated::{Excluded, TornPaths},
 };
 
 use self::{
@@ -31,9 +31,10 @@ use crate::{
     view::{SnapshotView, snapshot::Snapshot},
 };
 
-/// The last complete snapshot of a backup's series, as far as exclusions concern it.
+/// The last complete snapshot of a backup's series, as far as the next commit depends on it.
 #[derive(Default)]
 pub struct LastCompleteSnapshot {
+    pub torn_paths: TornPaths,
     excluded_files: ExcludedFiles,
     /// The snapshot and the revision of the policy, if the exclusions have changed since.
     exclusions_changed_since: Option<(Box<Snapshot>, u64)>,
@@ -43,11 +44,12 @@ impl LastCompleteSnapshot {
     pub fn new(snapshot: Option<Box<Snapshot>>, rules: &BackupRules) -> Self {
         let Some(snapshot) = snapshot else { return Self::default() };
         let excluded_files = snapshot.manifest.excluded_files();
+        let torn_paths = snapshot.commit.torn_paths();
         let changed = match rules.policy_revision {
             Some(revision) if !rules.match_manifest(&snapshot.manifest) => Some((snapshot, revision)),
             _ => None,
         };
-        Self { excluded_files, exclusions_changed_since: changed }
+        Self { torn_paths, excluded_files, exclusions_changed_since: changed }
     }
 
     /// Measures the part of the last complete snapshot that a changed policy now excludes, so that retention does not

@@ -13,20 +13,15 @@ pub(super) fn print(problems: &FileProblems, output: CommandOutput) {
 fn groups(problems: &FileProblems) -> [(FileProblems, &'static str); 2] {
     let (torn, missing): (Vec<PathProblem>, Vec<PathProblem>) =
         problems.listed.iter().cloned().partition(PathProblem::is_torn);
-    let torn = FileProblems { count: torn.len() as u64, listed: torn };
-    let others = FileProblems { count: problems.count.saturating_sub(torn.count), listed: missing };
-    // The problems beyond the limit of the list may be of either kind.
-    let heading = if others.count > others.listed.len() as u64 {
-        "may be missing or inconsistent in the snapshot"
-    } else {
-        "could not be backed up"
-    };
-    [(others, heading), (torn, "changed during the backup, and may be inconsistent in the snapshot")]
+    let torn = FileProblems { count: problems.torn.count, listed: torn, ..FileProblems::default() };
+    let others =
+        FileProblems { count: problems.count.saturating_sub(torn.count), listed: missing, ..FileProblems::default() };
+    [(others, "could not be backed up"), (torn, "changed during the backup, and may be inconsistent in the snapshot")]
 }
 
 #[cfg(test)]
 mod tests {
-    use protocol::path::Path;
+    use protocol::{limits::PROBLEMS_NAMED_MAX, path::Path};
 
     use super::*;
 
@@ -41,7 +36,10 @@ mod tests {
         problems.add(Path::new("/secret"), "permission denied");
         assert_eq!(missing(&problems), 1);
         assert_eq!(groups(&problems)[1].0.listed[0].path, "/image");
-        problems.count += 1;
-        assert_eq!(missing(&problems), 0);
+
+        for _ in 0..PROBLEMS_NAMED_MAX {
+            problems.add(Path::new("/image"), PathProblem::TORN);
+        }
+        assert_eq!(missing(&problems), 1, "also if the list is full");
     }
 }

@@ -17,7 +17,7 @@ use protocol::{
 use super::{super::*, Action, State};
 use crate::{
     prune::{DuePurges, InheritedSnapshots},
-    retention::{RetentionHistory, SignedDates, is_expired},
+    retention::{RetentionHistory, SignedCommits, SignedFacts, is_expired},
     snapshots::RetentionState,
 };
 
@@ -222,8 +222,13 @@ impl Scene {
         RetentionHistory::of((&self.site.records, &self.site.ledger), &client(0), overrides, self.site.now()).unwrap()
     }
 
-    fn signed_dates(&self) -> SignedDates {
-        self.site.ledger.history(&client(0)).into_iter().map(|snapshot| (snapshot.id, snapshot.taken_at())).collect()
+    fn signed_dates(&self) -> SignedCommits {
+        self.site
+            .ledger
+            .history(&client(0))
+            .into_iter()
+            .map(|snapshot| (snapshot.id, SignedFacts::at(snapshot.taken_at())))
+            .collect()
     }
 
     /// The answer to an operator's `review_snapshots`. It has retention's reasons only if overrides are given.
