@@ -58,6 +58,8 @@ impl FileProblems {
     pub(crate) fn withdraw_torn(&mut self, path: &Path) {
         let path = path.to_string_lossy();
         self.count = self.count.saturating_sub(1);
+        self.torn.count = self.torn.count.saturating_sub(1);
+        self.torn.paths.retain(|torn| *torn != path);
         if let Some(index) = self.listed.iter().position(|problem| problem.is_torn() && problem.path == path) {
             self.listed.remove(index);
         }
