@@ -11,6 +11,7 @@ pub mod hooks;
 pub mod interrupted;
 pub mod jobs;
 pub mod jobs_with_old_release;
+pub mod live_writers;
 pub mod local_disk_faults;
 pub mod mmap_writes;
 pub mod path_lists_and_wildcards;
