@@ -16,6 +16,7 @@ pub mod kubernetes;
 pub mod metrics;
 pub mod orders;
 pub mod released_formats;
+pub mod released_ledgers;
 pub mod report;
 pub mod roles;
 pub mod rolled_back_orchestrator;

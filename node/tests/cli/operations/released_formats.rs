@@ -24,8 +24,7 @@ use crate::support::{
 /// The directory that the samples' snapshots hold.
 const SOURCE: &str = "srv/source";
 /// The addresses in the samples' records. Only one test may listen on them.
-const ORCHESTRATOR: &str = "127.78.0.1:17300";
-const STORAGE: &str = "127.78.0.1:19300";
+const HOST_FORMAT_2: &str = "127.78.0.1";
 const HOST_0_3_0: &str = "127.78.0.2";
 const HOST_0_4_0: &str = "127.78.0.3";
 const HOST_0_5_0: &str = "127.78.0.4";
@@ -93,6 +92,15 @@ impl Sample {
         // An orchestrator distrusts a data directory that has been copied.
         self.run("node vouch --config orchestrator.toml").well();
         Node::start(&config, &["listening on "])
+    }
+
+    /// Rebuilds the cluster from a storage, onto an orchestrator that is given as `HOST:PORT#CODE`.
+    fn rebuild(&self, storage: &Node, orchestrator: &str) -> Done {
+        self.run(&format!(
+            "cluster rebuild --endpoint {}/bucket/fleet --access-key-file access --secret-key-file secret \
+             --orchestrator new={orchestrator} --home home --passphrase-file passphrase --yes",
+            storage.said[0]
+        ))
     }
 
     /// Starts a storage on one of the sample's data directories.
@@ -211,10 +219,12 @@ fn format_2_restores_from_the_storage_with_the_kit_or_the_keys() {
 }
 
 #[test]
-fn format_2_runs_with_its_old_data_directories() {
+fn format_2_is_rebuilt_and_runs_with_its_old_data_directories() {
+    assert_rebuilt_from_ledger_backup("format-2", HOST_FORMAT_2);
+
     let sample = Sample::unpack(2);
-    let _storage = sample.start_storage(STORAGE);
-    let _orchestrator = sample.start_orchestrator(ORCHESTRATOR);
+    let _storage = sample.start_storage(&format!("{HOST_FORMAT_2}:19300"));
+    let _orchestrator = sample.start_orchestrator(&format!("{HOST_FORMAT_2}:17300"));
 
     sample.run("restore latest restored --data-dir client").well();
     sample.assert_restored(1, &sample.dir.path().join("restored"));
@@ -307,6 +317,8 @@ fn assert_kit_restores_from_storage_and_copy(sample: &Sample) {
 
 #[test]
 fn release_0_3_0_keeps_its_hold_and_copy_and_is_recovered() {
+    assert_rebuilt_from_ledger_backup("release-0.3.0", HOST_0_3_0);
+
     let sample = Sample::named("release-0.3.0");
     let _nodes = sample.start_release(HOST_0_3_0);
     assert_hold_copy_and_recovery(&sample, HOST_0_3_0);
@@ -367,8 +379,45 @@ fn release_0_8_0_is_recovered_and_pruned_with_its_split_chunk_and_opens_its_hybr
     sample.assert_restored(1, &sample.dir.path().join("by-words"));
 }
 
+/// Fails unless a cluster is rebuilt from the sample's ledger backup, and its old client restores from that cluster.
+///
+/// It unpacks the sample for itself, because an orchestrator of today would add a ledger backup of its own. It needs the
+/// sample's addresses, so the test that owns them calls it first.
+fn assert_rebuilt_from_ledger_backup(name: &str, host: &str) {
+    let sample = Sample::named(name);
+    let storage = sample.start_storage(&format!("{host}:19300"));
+    let has_copy = sample.dir.path().join("copy").exists();
+    let _copy = has_copy.then(|| sample.serve("copy", &format!("{host}:19301")));
+    let config = PathBuf::from(sample.file("empty.toml"));
+    let data = sample.file("empty");
+    put(&config, &format!("data_dir = {data:?}\nroles = [\"orchestrator\"]\nlisten = \"{host}:17300\"\n"));
+    let orchestrator = Node::start(&config, &["listening on ", "code "]);
+    // A name begins with the backup's position in the log. The copy may have a later one than the storage.
+    let heads =
+        paths_below(sample.dir.path()).into_iter().filter(|path| path.parent().unwrap().ends_with("cluster/ledger"));
+    let newest_position = heads.map(|path| path.file_name().unwrap().to_str().unwrap()[..24].to_owned()).max().unwrap();
+
+    let rebuilt = sample.rebuild(&storage, &orchestrator.said.join("#")).well();
+    assert!(rebuilt["backup"].as_str().unwrap().starts_with(&newest_position), "{rebuilt}");
+    assert_eq!((&rebuilt["acted"], &rebuilt["clients"]), (&json!(true), &json!(1)), "{rebuilt}");
+    for problems in ["skipped", "damaged", "absent", "unknown", "not_compared"] {
+        assert_eq!(rebuilt[problems], json!([]), "{rebuilt}");
+    }
+
+    let listed = sample.run("snapshot list --data-dir client").well();
+    for snapshot in &sample.snapshots {
+        let is_listed = |other: &Value| other["id"] == snapshot["id"] && other["decided"] == true;
+        assert!(listed["snapshots"].as_array().unwrap().iter().any(is_listed), "{listed}");
+    }
+    let id = sample.snapshots[1]["id"].as_str().unwrap();
+    sample.run(&format!("restore {id} restored --data-dir client")).well();
+    sample.assert_restored(1, &sample.dir.path().join("restored"));
+}
+
 /// Returns the sample with its running nodes.
 fn assert_recovered_and_pruned(release: &str, host: &str) -> (Sample, [Node; 3]) {
+    assert_rebuilt_from_ledger_backup(release, host);
+
     let sample = Sample::named(release);
     let nodes = sample.start_release(host);
     assert_hold_copy_and_recovery(&sample, host);
@@ -435,6 +484,9 @@ fn format_1_is_imported_and_restores_identically() {
     let access = sample.file("access");
     let secret = sample.file("secret");
     import(&fleet, &sample, &[&address, "--access-key-file", &access, "--secret-key-file", &secret]).well();
+    // No release wrote this format, so its ledger backup is refused with the way to its data.
+    let rebuilt = sample.rebuild(&storage, "127.0.0.1:1#k7qm-2xpa-nd4e-w6zt");
+    rebuilt.fails(1, "invalid", &["is in format 1", "nuthatch import nuthatch-v1"]);
     drop(storage);
     // A second run finds nothing new, also by another way to the same objects.
     import(&fleet, &sample, &[&sample.file("storage")]).well();
