@@ -34,21 +34,11 @@ fn client(number: u64) -> ClientStatus {
         former: None,
         more: Default::default(),
     };
-    let mut status = ClientStatus {
-        enrollment,
-        revoked: false,
-        connected: true,
-        snapshots: number,
-        newest,
-        lease: None,
-        machines: Vec::new(),
-        more: Default::default(),
-    };
-    let (lacking, overdue_secs, issues, report, more) = Default::default();
-    let health = Health { tags, newest, is_present: true, lacking, overdue_secs, issues, report, more };
-    status.more.set(ClientStatus::HEALTH, &health);
+    let mut status = ClientStatus { connected: true, snapshots: number, newest, ..ClientStatus::new(enrollment) };
+    let health = Health { tags, newest, is_present: true, ..Health::default() };
+    status.health = Some(health);
     let activity = Activity { today: NOW.day(), good: 0x3fff_ffdf, failed: 0x20, bytes: number << 20 };
-    status.more.set(ClientStatus::ACTIVITY, &activity);
+    status.activity = Some(activity);
     status
 }
 

@@ -187,6 +187,14 @@ fn commit() -> CommitBody {
         ring: Blob(sealed_ring()),
         own: 1,
         manifest: Blob(sealed_manifest()),
+        original_time: None,
+        coverage: Default::default(),
+        file_counts: None,
+        counts_across_rotations: false,
+        excluded: None,
+        requests_pin: false,
+        stored_key: None,
+        torn_paths: Default::default(),
         more: Default::default(),
     }
 }
@@ -943,11 +951,15 @@ proptest! {
 fn import_mark_is_signed_and_never_dates_a_snapshot_into_the_future() {
     let signer = Signer::from_seed(&[4; 32]);
     let read = |original: Option<u64>| {
-        let sealed = CommitObject::sign(&commit().with_imported(original.map(UnixMillis)), &signer);
+        let sealed = CommitObject::sign(&CommitBody { original_time: original.map(UnixMillis), ..commit() }, &signer);
         CommitObject::verify(&sealed, &[signer.public()]).unwrap()
     };
-    assert_eq!(protocol::codec::encode(&read(Some(7)).more), [1, 2, 1, 7], "extension 2, which old readers skip");
-    assert_eq!((read(None).original_time(), read(Some(7)).original_time()), (None, Some(UnixMillis(7))));
+    assert_eq!(
+        protocol::codec::encode(&read(Some(7)).extensions()),
+        [1, 2, 1, 7],
+        "extension 2, which old readers skip"
+    );
+    assert_eq!((read(None).original_time, read(Some(7)).original_time), (None, Some(UnixMillis(7))));
     let taken = [None, Some(7), Some(u64::MAX)].map(|original| read(original).taken_at());
     assert_eq!(taken, [commit().at, UnixMillis(7), commit().at]);
 }

@@ -55,7 +55,7 @@ impl Rescue {
     pub fn of_health(storages: &[StorageHealth]) -> Self {
         let mut names = Vec::new();
         for storage in storages {
-            let shortfalls = storage.shortfalls();
+            let shortfalls = &storage.shortfalls;
             let may_have = |name: &&String| shortfalls.get(*name).is_none_or(|shortfall| !shortfall.is_exhausted);
             names.extend(storage.copies.iter().map(|(name, _)| name).filter(may_have).cloned());
         }
@@ -66,7 +66,7 @@ impl Rescue {
     pub fn of_status(storage: &StorageCopies) -> Self {
         let mut names = Vec::new();
         for copy in &storage.copies {
-            let is_exhausted = copy.state.shortfall().is_some_and(|shortfall| shortfall.is_exhausted);
+            let is_exhausted = copy.state.shortfall.is_some_and(|shortfall| shortfall.is_exhausted);
             if !is_exhausted {
                 names.push(copy.name.clone());
             }

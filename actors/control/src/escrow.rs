@@ -42,8 +42,6 @@ pub fn terms_without_downgrade(offered: Escrow, pinned: Option<Escrow>) -> Optio
     }
 }
 
-/// The empty extension of a `Health` whose client can use its domain's recovery key.
-const HAS_RECOVERY_KEY: u32 = 40;
 /// The first release that stores keys in its commits.
 const STORES_KEYS_SINCE: semver::Version = semver::Version::new(0, 5, 0);
 
@@ -52,18 +50,13 @@ const STORES_KEYS_SINCE: semver::Version = semver::Version::new(0, 5, 0);
 pub fn mark_recovery_key(health: &mut Health, domain: Option<&Domain>) {
     let is_bound = domain.and_then(Domain::unverified_escrow).is_some_and(|escrow| escrow.binding().is_some());
     if is_bound && !health.report.as_ref().is_some_and(|(_, report)| predates_stored_keys(&report.agent)) {
-        health.more.set(HAS_RECOVERY_KEY, &());
+        health.has_recovery_key = true;
     }
 }
 
 fn predates_stored_keys(agent: &str) -> bool {
     let version = agent.strip_prefix("nuthatch/").and_then(|version| semver::Version::parse(version).ok());
     version.is_some_and(|version| version < STORES_KEYS_SINCE)
-}
-
-/// Whether the key of a client's domain is a recovery key for that client, and not only an escrow key.
-pub fn has_recovery_key(health: &Health) -> bool {
-    health.more.get(HAS_RECOVERY_KEY).is_some()
 }
 
 #[cfg(test)]

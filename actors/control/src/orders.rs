@@ -58,15 +58,15 @@ pub fn participation(
 
 /// Whether a client is executing an order. `is_unanswered` says that the order is known to wait for this client.
 pub fn is_running(order: &Order, client: &ClientStatus, is_unanswered: bool, now: UnixMillis) -> bool {
-    let Some(health) = client.health() else { return false };
-    let reported = health.report.as_ref().map(|(_, report)| report.running_orders()).unwrap_or_default();
+    let Some(health) = &client.health else { return false };
+    let reported = health.report.as_ref().map(|(_, report)| report.running_orders.as_slice()).unwrap_or_default();
     if reported.is_empty() {
         // An older release does not name its orders, but starts no other backup while an order to back up waits.
-        let has_started_since = health.running().is_some_and(|backup| backup.started >= order.given);
+        let has_started_since = health.running.is_some_and(|backup| backup.started >= order.given);
         return is_unanswered && order.task == Task::BackUp && has_started_since;
     }
     // A machine that was switched off cannot take its report back, and a backup can outlast its order.
-    let is_busy = client.lease.is_some() || health.restoring().is_some();
+    let is_busy = client.lease.is_some() || health.restoring.is_some();
     reported.contains(&order.id) && (now < order.expires || is_busy)
 }
 
@@ -111,7 +111,7 @@ pub fn check_restore_path(path: &Path) -> Result<(), String> {
 
 /// Whether a client's last report came from a program that does not understand orders to restore.
 pub fn is_too_old_to_restore(ledger: &Ledger, client: &ClientId) -> bool {
-    ledger.last_report(client).is_some_and(|reported| !reported.report.understands_restore_orders())
+    ledger.last_report(client).is_some_and(|reported| !reported.report.understands_restore_orders)
 }
 
 /// Whether a recovered client has answered an order. Its new machine has no record of what the old one ran, and would run

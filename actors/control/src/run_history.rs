@@ -51,7 +51,7 @@ pub fn trim<T>(oldest_first: &mut Vec<T>, record: impl Fn(&T) -> &RunRecord, oth
 pub fn add_to_report(mut report: ClientReport, mut oldest_first: Vec<RunRecord>) -> ClientReport {
     trim(&mut oldest_first, |record| record, REPORTED_RUNS);
     for skipped in 0..=oldest_first.len() {
-        report = report.with_runs(&oldest_first[skipped..]);
+        report.runs = oldest_first[skipped..].to_vec();
         if codec::encode(&report).len() <= limits::REPORT_BYTES_MAX {
             break;
         }

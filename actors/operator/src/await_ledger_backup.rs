@@ -41,7 +41,7 @@ impl Operator {
             let is_done = |(inspection, status): (Result<wire::Inspection, _>, Result<wire::NodeStatus, _>)| {
                 let is_later =
                     inspection.is_ok_and(|answer| answer.backup.is_some_and(|backup| backup.applied > applied));
-                status.is_ok_and(|status| is_backed_up(status.records_backed_up(), &digests, is_later))
+                status.is_ok_and(|status| is_backed_up(status.records_backed_up, &digests, is_later))
             };
             if inspections.into_iter().zip(statuses).any(is_done) {
                 return Ok(());

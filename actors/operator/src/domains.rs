@@ -331,7 +331,7 @@ impl Operator {
         let clients = self.clients().await?.into_iter().filter(|client| client.enrollment.domain == *id);
         let (left_out, mut members): (Vec<_>, Vec<_>) = clients.partition(ClientStatus::is_permanently_revoked);
         members.retain(|member| !withheld_from.contains(&member.enrollment.client));
-        members.retain(|member| member.custody().unwrap_or_default().generation != generation);
+        members.retain(|member| member.custody.unwrap_or_default().generation != generation);
         for member in &members {
             records.push(self.encrypt_for_member(
                 member,

@@ -54,7 +54,7 @@ impl Operator {
         let mut domains = BTreeMap::<DomainId, u64>::new();
         for client in clients {
             let total = domains.entry(client.enrollment.domain).or_default();
-            *total = total.saturating_add(client.activity()?.bytes);
+            *total = total.saturating_add(client.activity?.bytes);
         }
 
         // Each client's measurement counts the chunks that it shares, so the domain's measurement replaces them all.
@@ -74,7 +74,7 @@ impl Operator {
     async fn unusable_storages(&self) -> Option<UnusableStorages> {
         // The diagnostics come first, because they refresh the free space that the status reports.
         let diagnostics = self.call(wire::GetDiagnostics {}).await.ok()?;
-        let storages = self.call(wire::Status {}).await.ok()?.storages().unwrap_or_default();
+        let storages = self.call(wire::Status {}).await.ok()?.storages.unwrap_or_default();
         Some(UnusableStorages {
             full: storages.into_iter().filter(|storage| storage.is_full).map(|storage| storage.name).collect(),
             unreachable: diagnostics.unreachable.into_iter().map(|unreachable| unreachable.storage).collect(),

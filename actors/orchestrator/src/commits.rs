@@ -25,7 +25,7 @@ pub async fn read_commit(
         Some(body) => Some(body),
         None => read_stored_commit(context, snapshot).await?.map(Arc::new),
     };
-    let body = body.filter(|body| body.original_time() == snapshot.original_time());
+    let body = body.filter(|body| body.original_time == snapshot.original_time());
     Ok(body.filter(|body| body.facts(snapshot.commit.object) == snapshot.commit))
 }
 

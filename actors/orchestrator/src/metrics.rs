@@ -67,7 +67,7 @@ pub fn add_all(context: Option<Context>, page: &mut MetricsPage) {
     }
     add_usage(&context, page);
 
-    let shortfalls = storages.iter().flat_map(|storage| storage.shortfalls().into_values());
+    let shortfalls = storages.iter().flat_map(|storage| storage.shortfalls.values());
     let incomplete_rounds = shortfalls.filter(|shortfall| shortfall.snapshots > 0).map(|shortfall| shortfall.began);
     add_clients(&context, incomplete_rounds.max(), page);
 }
@@ -290,7 +290,7 @@ fn add_client_copied(
     predates_incomplete_round: bool,
     page: &mut MetricsPage,
 ) {
-    let copied = match health.newest_copied() {
+    let copied = match health.newest_copied {
         Some(None) if health.newest.is_some() && predates_incomplete_round => Some(UnixMillis(0)),
         newest_copied => newest_copied.flatten(),
     };

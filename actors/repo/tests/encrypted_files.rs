@@ -39,7 +39,7 @@ async fn attacked(suffix: &str) -> World {
 
 async fn count(world: &World, outcome: &BackupOutcome) -> u64 {
     let snapshot = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap();
-    snapshot.commit.file_counts().unwrap().encrypted
+    snapshot.commit.file_counts.unwrap().encrypted
 }
 
 /// Commits one part of a backup, whose process then ends.

@@ -94,7 +94,7 @@ async fn back_up_torn(world: &mut World) -> (u64, TornPaths) {
     let outcome = world.try_backup(world.job(&["/src"])).await.unwrap();
     world.history.push(outcome.clone());
     let commit = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap().commit;
-    (outcome.problems.torn.count, commit.torn_paths())
+    (outcome.problems.torn.count, commit.torn_paths.clone())
 }
 
 #[tokio::test]

@@ -197,7 +197,7 @@ async fn namesake_on_an_imported_host_is_somebody_else() {
     world.backup(&["/"]).await;
     let view = SnapshotView::new(world.context.clone(), world.segments());
     let mut snapshot = view.open_snapshot(world.history.last().unwrap().commit_facts.object).await.unwrap();
-    snapshot.commit = snapshot.commit.with_imported(Some(UnixMillis(1)));
+    snapshot.commit.original_time = Some(UnixMillis(1));
     let ann = LocalUser { name: "user-1000".into(), home: "/home/ann".into(), granted_folders: Vec::new() };
 
     snapshot.manifest.host = "another-host".into();
@@ -427,7 +427,7 @@ async fn outage_is_an_error_and_a_foreign_import_is_hidden_with_or_without_a_gra
     world.backup(&["/"]).await;
     let snapshot = repo::load_snapshot(&world.context, world.history[0].commit_facts.object).await.unwrap();
     let mut foreign = snapshot.clone();
-    foreign.commit = foreign.commit.with_imported(Some(UnixMillis(1)));
+    foreign.commit.original_time = Some(UnixMillis(1));
     world.cache.pages.lock().unwrap().clear();
     *world.objects.fail_gets.lock().unwrap() = Some(RepoError::new(RepoErrorKind::Denied, "no"));
 

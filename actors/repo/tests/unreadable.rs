@@ -239,7 +239,7 @@ async fn damaged_previous_version_is_not_kept() {
     assert_eq!((outcome.stats.files, outcome.problems.count), (0, 1));
     assert!(outcome.problems.listed[0].reason.contains("previous version is damaged"), "{outcome:?}");
     let commit = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap().commit;
-    assert_eq!(commit.coverage().emptied.len(), 1, "retention is to hold the earlier snapshots");
+    assert_eq!(commit.coverage.emptied.len(), 1, "retention is to hold the earlier snapshots");
 }
 
 #[tokio::test]

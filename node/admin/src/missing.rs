@@ -7,7 +7,7 @@ use node_host::{human, text};
 use node_session::{command, error::CliError, session::OperatorSession, sheet::ClusterSheet};
 use protocol::{
     replicated::IssueKind,
-    wire::{ClientStatus, NodeStatus, StorageHealth},
+    wire::{ClientStatus, StorageHealth},
 };
 
 /// The most machines that a step names. It counts the others.
@@ -77,7 +77,7 @@ pub async fn gather(session: &OperatorSession) -> Result<Vec<MissingSafeguard>, 
     let roster = session.operator.roster().await?;
     let statuses = roster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
     Ok(find(&SafeguardFacts {
-        has_alert_target: statuses.filter_map(NodeStatus::has_alert_target).max(),
+        has_alert_target: statuses.filter_map(|status| status.has_alert_target).max(),
         clients: &session.operator.clients().await?,
         storages: &crate::cluster::status::storage_health(&roster),
         lacks_sheet: ClusterSheet::is_missing(session).await?,
@@ -138,12 +138,12 @@ pub fn find(facts: &SafeguardFacts<'_>) -> Vec<MissingSafeguard> {
 
 /// Whether a machine has passed no check. A rebuild loses the checks, so they are unknown until it has come back.
 pub fn awaits_check(client: &ClientStatus) -> bool {
-    let is_awaited = client.health().is_some_and(|health| health.is_awaited_since_rebuild());
+    let is_awaited = client.health.as_ref().is_some_and(|health| health.is_awaited_since_rebuild);
     client.last_passed_check().is_none() && !is_awaited
 }
 
 fn lacks_kit(client: &ClientStatus) -> bool {
-    client.health().is_some_and(|health| health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit))
+    client.health.as_ref().is_some_and(|health| health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit))
 }
 
 /// Returns "a, b and 3 others", or `None` if there are no names.

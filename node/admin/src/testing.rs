@@ -103,16 +103,7 @@ pub fn client(number: u8, name: &str) -> ClientStatus {
         former: None,
         more: Default::default(),
     };
-    ClientStatus {
-        enrollment,
-        revoked: false,
-        connected: false,
-        snapshots: 1,
-        newest: None,
-        lease: None,
-        machines: Vec::new(),
-        more: Default::default(),
-    }
+    ClientStatus { snapshots: 1, ..ClientStatus::new(enrollment) }
 }
 
 pub fn revoked_client(number: u8, name: &str) -> ClientStatus {

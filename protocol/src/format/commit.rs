@@ -9,7 +9,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec::{self, DecodeError, blob::Blob, extensions::Extensions},
+    codec::{
+        self, DecodeError,
+        blob::Blob,
+        extensions::{Extensible, Extensions},
+    },
     crypto::{
         encryption::EncryptedBox,
         sign::{self, Signed, Signer},
@@ -46,7 +50,8 @@ pub struct CommitFacts {
 }
 
 /// The signed contents of a commit object.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
+#[extensible(stored)]
 pub struct CommitBody {
     /// The repository.
     pub repository: RepositoryId,
@@ -82,7 +87,31 @@ pub struct CommitBody {
     pub own: u32,
     /// The encrypted manifest.
     pub manifest: Blob,
-    /// Extension fields.
+    /// The original time of the backup, if this commit imports it from elsewhere. Every part of an import has it.
+    #[tag(2)]
+    pub original_time: Option<UnixMillis>,
+    /// The disks that the backup has read or missed.
+    #[tag(4)]
+    pub coverage: Coverage,
+    /// The client's count of its files so far. An import has none.
+    #[tag(6)]
+    pub file_counts: Option<FileCounts>,
+    /// Whether those counts leave out the files that only a key rotation has made new.
+    #[tag(8)]
+    pub counts_across_rotations: bool,
+    /// The part of the previous snapshot that the policy newly excludes, as the client reports it.
+    #[tag(10)]
+    pub excluded: Option<Excluded>,
+    /// Whether this imports a snapshot that was pinned. That has no effect until an admin accepts the import.
+    #[tag(12)]
+    pub requests_pin: bool,
+    /// The ring key, encrypted to the domain's recovery key (`format::recovery_key`).
+    #[tag(20)]
+    pub stored_key: Option<EncryptedBox>,
+    /// The paths that the backup has stored torn. A list that cannot be read must not pass for a consistent backup.
+    #[tag(130, if_malformed = TornPaths::TooMany)]
+    pub torn_paths: TornPaths,
+    /// The other extensions.
     pub more: Extensions,
 }
 
@@ -121,131 +150,9 @@ impl CommitObject {
 }
 
 impl CommitBody {
-    /// The extension that marks an imported snapshot and holds its original time.
-    const IMPORTED: u32 = 2;
-    /// The extension that holds a `Coverage`, unless that is empty.
-    const COVERAGE: u32 = 4;
-    /// The extension that holds the ring key for the domain's recovery key (`format::recovery_key`).
-    const STORED_KEY: u32 = 20;
-
-    /// The ring key, encrypted to a recovery key, if the client has stored it.
-    pub fn stored_key(&self) -> Option<EncryptedBox> {
-        self.more.read(MAGIC.name, Self::STORED_KEY).ok().flatten()
-    }
-
-    /// The same commit with this stored key, if one is given.
-    pub fn with_stored_key(mut self, sealed: Option<&EncryptedBox>) -> Self {
-        sealed.iter().for_each(|sealed| self.more.set(Self::STORED_KEY, sealed));
-        self
-    }
-    /// The extension that holds the `FileCounts` of a backup.
-    const FILE_COUNTS: u32 = 6;
-
-    /// The client's count of its files so far. None for an import, or if the client is older than 0.5.0.
-    pub fn file_counts(&self) -> Option<FileCounts> {
-        self.more.read(MAGIC.name, Self::FILE_COUNTS).ok().flatten()
-    }
-
-    /// The same commit with these counts, if there are any.
-    pub fn with_file_counts(mut self, counts: Option<FileCounts>) -> Self {
-        counts.iter().for_each(|counts| self.more.set(Self::FILE_COUNTS, counts));
-        self
-    }
-
-    /// The extension, empty, of a backup whose `FileCounts` leave out the files that only a rotation has made new.
-    const COUNTS_ACROSS_ROTATIONS: u32 = 8;
-
-    /// Whether the `FileCounts` leave out the files that only a key rotation has made new. Clients before 0.6.0 count
-    /// such a file again, although its content is the same.
-    pub fn counts_across_rotations(&self) -> bool {
-        self.more.get(Self::COUNTS_ACROSS_ROTATIONS).is_some()
-    }
-
-    /// Marks the commit, if `is_stated`, as one whose `FileCounts` leave out files that only a key rotation has made
-    /// new.
-    pub fn with_counts_across_rotations(mut self, is_stated: bool) -> Self {
-        if is_stated {
-            self.more.set(Self::COUNTS_ACROSS_ROTATIONS, &());
-        }
-        self
-    }
-
-    /// The extension that holds an `Excluded`.
-    const EXCLUDED: u32 = 10;
-
-    /// The part of the previous snapshot that the policy newly excludes, as the client reports it.
-    pub fn excluded(&self) -> Option<Excluded> {
-        self.more.read(MAGIC.name, Self::EXCLUDED).ok().flatten()
-    }
-
-    /// Records the part of the previous snapshot that the policy newly excludes, if there is one.
-    pub fn with_excluded(mut self, excluded: Option<&Excluded>) -> Self {
-        if let Some(excluded) = excluded {
-            self.more.set(Self::EXCLUDED, excluded);
-        }
-        self
-    }
-
-    /// The disks that the backup has read or missed. It is empty if the client is older than 0.3.0.
-    pub fn coverage(&self) -> Coverage {
-        self.more.read(MAGIC.name, Self::COVERAGE).ok().flatten().unwrap_or_default()
-    }
-
-    /// The same commit with this coverage.
-    pub fn with_coverage(mut self, coverage: &Coverage) -> Self {
-        if *coverage != Coverage::default() {
-            self.more.set(Self::COVERAGE, coverage);
-        }
-        self
-    }
-
-    /// The extension that holds the `TornPaths`, unless there are none.
-    const TORN_PATHS: u32 = 130;
-
-    /// The paths that the backup has stored torn. Clients before 0.9.0 state none.
-    pub fn torn_paths(&self) -> TornPaths {
-        // A list that cannot be read must not pass for a consistent backup.
-        self.more.read(MAGIC.name, Self::TORN_PATHS).map_or(TornPaths::TooMany, Option::unwrap_or_default)
-    }
-
-    /// The same commit with these torn paths.
-    pub fn with_torn_paths(mut self, paths: &TornPaths) -> Self {
-        if !paths.is_empty() {
-            self.more.set(Self::TORN_PATHS, paths);
-        }
-        self
-    }
-
-    /// The original time of the backup, if this commit imports it from elsewhere.
-    pub fn original_time(&self) -> Option<UnixMillis> {
-        self.more.read(MAGIC.name, Self::IMPORTED).ok().flatten()
-    }
-
-    /// The same commit, marked as an import if an original time is given. Every part of an import carries the mark.
-    pub fn with_imported(mut self, original: Option<UnixMillis>) -> Self {
-        original.iter().for_each(|original| self.more.set(Self::IMPORTED, original));
-        self
-    }
-
-    /// The extension, empty, of an import whose original was pinned.
-    const PIN_REQUEST: u32 = 12;
-
-    /// Whether this imports a snapshot that was pinned. That has no effect until an admin accepts the import.
-    pub fn requests_pin(&self) -> bool {
-        self.more.get(Self::PIN_REQUEST).is_some()
-    }
-
-    /// Marks the commit, if `is_requested`, as the import of a pinned snapshot.
-    pub fn with_pin_request(mut self, is_requested: bool) -> Self {
-        if is_requested {
-            self.more.set(Self::PIN_REQUEST, &());
-        }
-        self
-    }
-
     /// The time at which the files were backed up, by the client's clock. It is never later than the commit.
     pub fn taken_at(&self) -> UnixMillis {
-        self.original_time().map_or(self.at, |original| original.min(self.at))
+        self.original_time.map_or(self.at, |original| original.min(self.at))
     }
 
     /// Decodes a commit, and verifies it against its embedded key certificate. The caller must check that the

@@ -103,7 +103,7 @@ impl RecoveryKeyUnlocker {
 
     /// Decrypts and authenticates the stored key of a commit whose signature has been checked.
     pub fn unlock(&self, commit: &CommitBody) -> Result<UnlockedRing, UnlockError> {
-        let sealed = commit.stored_key().ok_or(UnlockError::NoKey)?;
+        let sealed = commit.stored_key.clone().ok_or(UnlockError::NoKey)?;
         if sealed.to != self.secret.public() {
             return Err(UnlockError::OtherKey);
         }

@@ -120,7 +120,7 @@ mod tests {
             waits: Some(Cause::PAUSED),
             paused_by_admin: None,
             paused_by_user: Some(UnixMillis(11)),
-            more: Default::default(),
+            ..Default::default()
         };
         let bytes = [9, 1, 0, 1, 2, b'/', b'a', 1, 5, 1, 6, 1, 7, 0, 8, 9, 0, 0, 0, 1, 10, 1, 11, 0, 1, 11, 0];
         assert_eq!(codec::encode(&status), bytes);

@@ -2,18 +2,16 @@
 //!
 //! Invariant: it holds no error message, because those name other users' files.
 
-use serde::{Deserialize, Serialize};
-
 use super::Rights;
 use crate::{
-    codec::extensions::Extensions,
+    codec::extensions::{Extensible, Extensions},
     replicated::{Cause, Run},
     time::UnixMillis,
-    wire::RunningBackup,
+    wire::{EarlierGood, JobHealth, RunningBackup, RunningRestore},
 };
 
 /// The answer to `Request::Status`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Extensible)]
 pub struct Status {
     /// The caller's rights.
     pub rights: Rights,
@@ -41,7 +39,19 @@ pub struct Status {
     pub paused_by_admin: Option<UnixMillis>,
     /// The end of a user's pause.
     pub paused_by_user: Option<UnixMillis>,
-    /// Extension fields.
+    /// The machine's jobs without their `earlier_good`. Read them with [`Self::jobs`].
+    #[tag(60)]
+    pub listed_jobs: Vec<JobHealth>,
+    /// The `earlier_good` of each job, if any has one.
+    #[tag(62)]
+    pub earlier_good: Vec<Option<EarlierGood>>,
+    /// The bytes per second by which the running backup has recently advanced.
+    #[tag(70)]
+    pub backup_rate: Option<u64>,
+    /// The progress of the running restore.
+    #[tag(72)]
+    pub restoring: Option<RunningRestore>,
+    /// The other extensions.
     pub more: Extensions,
 }
 

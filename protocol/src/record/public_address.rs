@@ -2,12 +2,13 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Orchestrator, Storage, is_address};
-use crate::{limits, replicated::ClientReport};
+use crate::limits;
 
 const ORCHESTRATOR_TAG: u32 = 2;
 const STORAGE_TAG: u32 = 8;
-const REPORT_TAG: u32 = 18;
 
 /// The URL of an orchestrator's WebSocket: `ws://host:port[/path]`, or `wss://` behind a reverse proxy with TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,7 +58,7 @@ impl fmt::Display for TunnelUrl {
 }
 
 /// The way in which a connection reaches an orchestrator. A lesser route is preferred, and the default is the best.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Route {
     /// Whether its packets travel in a WebSocket instead of UDP.
     pub is_tunnel: bool,
@@ -102,23 +103,6 @@ impl Storage {
     }
 }
 
-impl ClientReport {
-    /// The route of the client's latest connection. Older programs have only the default one.
-    pub fn route(&self) -> Route {
-        let read = self.more.read::<(bool, bool)>("report", REPORT_TAG);
-        let (is_tunnel, is_public) = read.ok().flatten().unwrap_or_default();
-        Route { is_tunnel, is_public }
-    }
-
-    /// The same report, with this route.
-    pub fn with_route(mut self, route: Route) -> Self {
-        if route != Route::default() {
-            self.more.set(REPORT_TAG, &(route.is_tunnel, route.is_public));
-        }
-        self
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -136,13 +120,5 @@ mod tests {
         for text in ["home", "ftp://a", "https://", "https://a:0", "https://u@a", "https://a/b,c", "https://a/\r\n"] {
             assert_eq!(TunnelUrl::parse(text), None, "{text}");
         }
-    }
-
-    #[test]
-    fn only_another_route_than_the_default_changes_a_report() {
-        assert_eq!(ClientReport::default().with_route(Route::default()), ClientReport::default());
-        let route = Route { is_tunnel: true, is_public: false };
-        let report = ClientReport::default().with_route(route);
-        assert_eq!((report.more.get(18), report.route()), (Some(&[1, 0][..]), route));
     }
 }

@@ -7,11 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::{Cause, ClientReport, OrderAnswer};
 use crate::{limits, time::UnixMillis, wire::ClientStatus};
 
-/// The extension of a report, and of a client's status, that has the passed checks.
-const PASSED: u32 = 34;
-/// The extension of a report that names a copy in which a check has found damage.
-const DAMAGED_COPY: u32 = 36;
-
 impl Cause {
     /// A check has restored a file correctly, and the original differs from it although its timestamps are unchanged.
     pub const ORIGINAL_DIFFERS: Self = Self(50);
@@ -83,7 +78,7 @@ impl ClientReport {
     /// The last passed check of each location, newest first. For a client before 0.4.0, that is its last verification
     /// or test restore if it has passed.
     pub fn passed_checks(&self) -> Vec<PassedCheck> {
-        let Some(mut checks) = self.more.read::<Vec<PassedCheck>>("report", PASSED).ok().flatten() else {
+        let Some(mut checks) = self.claimed_checks.clone() else {
             let passed = self.check.filter(|run| run.failed.is_none());
             return passed.map(|run| PassedCheck { at: run.at, scope: None }).into_iter().collect();
         };
@@ -95,42 +90,31 @@ impl ClientReport {
     /// The same report, with these passed checks.
     pub fn with_passed_checks(mut self, checks: &[PassedCheck]) -> Self {
         if !checks.is_empty() {
-            self.more.set(PASSED, &checks);
+            self.claimed_checks = Some(checks.to_vec());
         }
         self
     }
 
     /// The name of a copy whose last check has found damage.
     pub fn damaged_copy(&self) -> Option<String> {
-        self.more.read::<String>("report", DAMAGED_COPY).ok().flatten().filter(|name| is_location_name(name))
-    }
-
-    /// The same report, with a damaged copy if one is given.
-    pub fn with_damaged_copy(mut self, name: Option<&str>) -> Self {
-        name.iter().for_each(|name| self.more.set(DAMAGED_COPY, name));
-        self
+        self.claimed_damaged_copy.clone().filter(|name| is_location_name(name))
     }
 }
 
 impl ClientStatus {
     /// The client's last passed check of each location, newest first.
     pub fn passed_checks(&self) -> Vec<PassedCheck> {
-        if let Ok(Some(checks)) = self.more.read("client status", PASSED) {
-            return checks;
+        if let Some(checks) = &self.kept_checks {
+            return checks.clone();
         }
         // An older orchestrator only passes the client's report on.
-        let report = self.health().and_then(|health| health.report);
+        let report = self.health.as_ref().and_then(|health| health.report.as_ref());
         report.map(|(_, report)| report.passed_checks()).unwrap_or_default()
     }
 
     /// The client's last passed check.
     pub fn last_passed_check(&self) -> Option<PassedCheck> {
         self.passed_checks().into_iter().next()
-    }
-
-    /// Sets the passed checks.
-    pub fn set_passed_checks(&mut self, checks: &[PassedCheck]) {
-        self.more.set(PASSED, &checks);
     }
 }
 
@@ -164,12 +148,13 @@ mod tests {
     #[test]
     fn checks_have_fixed_bytes_and_none_take_none() {
         let checks = [PassedCheck { at: UnixMillis(5), scope: Some(scope(1, 300)) }];
-        let report = ClientReport::default().with_passed_checks(&checks).with_damaged_copy(Some("b2"));
-        assert_eq!(report.more.get(34), Some(&[1, 5, 1, 3, b'u', b's', b'b', 1, 1, 0xac, 2, 3][..]));
-        assert_eq!(report.more.get(36), Some(&[2, b'b', b'2'][..]));
+        let mut report = ClientReport::default().with_passed_checks(&checks);
+        report.claimed_damaged_copy = Some("b2".into());
+        assert_eq!(report.extensions().get(34), Some(&[1, 5, 1, 3, b'u', b's', b'b', 1, 1, 0xac, 2, 3][..]));
+        assert_eq!(report.extensions().get(36), Some(&[2, b'b', b'2'][..]));
         assert_eq!(report.passed_checks(), checks);
         assert_eq!(report.damaged_copy().as_deref(), Some("b2"));
-        assert_eq!(ClientReport::default().with_passed_checks(&[]).with_damaged_copy(None), ClientReport::default());
+        assert_eq!(ClientReport::default().with_passed_checks(&[]), ClientReport::default());
     }
 
     #[test]
@@ -188,7 +173,7 @@ mod tests {
             let scope = Some(CheckScope { location: name.clone(), ..CheckScope::default() });
             let report = ClientReport::default().with_passed_checks(&[PassedCheck { at: UnixMillis(5), scope }]);
             assert_eq!(report.passed_checks(), []);
-            assert_eq!(report.with_damaged_copy(Some(&name)).damaged_copy(), None);
+            assert_eq!(ClientReport { claimed_damaged_copy: Some(name), ..report }.damaged_copy(), None);
         }
     }
 

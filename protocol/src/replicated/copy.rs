@@ -4,8 +4,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CopyDamage, ReturnedBackups};
-use crate::{codec::extensions::Extensions, ids::LeaseId, limits, names::ObjectKey, record::Slot, time::UnixMillis};
+use super::{CopyDamage, CopyShortfall, ReturnedBackups};
+use crate::{
+    codec::extensions::{Extensible, Extensions},
+    ids::LeaseId,
+    limits,
+    names::ObjectKey,
+    record::Slot,
+    time::UnixMillis,
+    wire::LockStatus,
+};
 
 /// The work that a requested run does besides its round.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,7 +25,8 @@ pub struct CopyRequest {
 }
 
 /// The state of one location.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Extensible)]
+#[extensible(stored)]
 pub struct LocationState {
     /// The claim of the leader that may take steps.
     pub claim: Option<LeaseId>,
@@ -43,7 +52,19 @@ pub struct LocationState {
     pub repairs: Option<CopyRepairs>,
     /// The effect of a delete with the orchestrators' credential, as it was last probed.
     pub protection: Option<DeleteProtection>,
-    /// Extension fields.
+    /// The copy's damage, if any has ever been recorded.
+    #[tag(6)]
+    pub damage: Option<CopyDamage>,
+    /// The effect of that damage on its snapshots. Only the answer to `GetCopies` has it.
+    #[tag(8)]
+    pub shortfall: Option<CopyShortfall>,
+    /// The last backups that the copy has returned, and that the cluster does not list.
+    #[tag(10)]
+    pub returned_backups: Option<ReturnedBackups>,
+    /// The locks of a location that renews them. Only the answer to `GetCopies` has them.
+    #[tag(40)]
+    pub locks: Option<LockStatus>,
+    /// The other extensions.
     pub more: Extensions,
 }
 

@@ -2,14 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LocationState, Suspect};
+use super::Suspect;
 use crate::{
     codec,
     ids::{ClientId, SnapshotId},
     limits,
     names::ObjectKey,
     time::UnixMillis,
-    wire::ClientStatus,
 };
 
 /// The exceptions to the rule that a copy has everything from before its last round.
@@ -78,55 +77,4 @@ pub struct ReturnedBackups {
     /// The newest, each with the name of its machine.
     #[serde(deserialize_with = "codec::at_most::<{ limits::COPY_RETURNED_BACKUPS_MAX }, _, _>")]
     pub newest: Vec<(String, SnapshotId)>,
-}
-
-impl ClientStatus {
-    const RETURNED: u32 = 92;
-
-    /// Whether a copy has returned unlisted backups that may be newer than the client's snapshots.
-    pub fn has_returned_backups(&self) -> bool {
-        self.more.get(Self::RETURNED).is_some()
-    }
-
-    /// Marks the client for `has_returned_backups`.
-    pub fn set_returned_backups(&mut self) {
-        self.more.set(Self::RETURNED, &());
-    }
-}
-
-impl LocationState {
-    const DAMAGE: u32 = 6;
-    const SHORTFALL: u32 = 8;
-    const RETURNED: u32 = 10;
-
-    /// The copy's damage, if any has ever been recorded.
-    pub fn damage(&self) -> Option<CopyDamage> {
-        self.more.read("location state", Self::DAMAGE).ok().flatten()
-    }
-
-    /// Replaces the record of the copy's damage.
-    pub fn set_damage(&mut self, damage: &CopyDamage) {
-        self.more.set(Self::DAMAGE, damage);
-    }
-
-    /// The effect of the copy's damage on its snapshots. Only the answer to `GetCopies` has it, and not from an older
-    /// program.
-    pub fn shortfall(&self) -> Option<CopyShortfall> {
-        self.more.read("location state", Self::SHORTFALL).ok().flatten()
-    }
-
-    /// Adds the effect of the copy's damage to an answer.
-    pub fn set_shortfall(&mut self, shortfall: &CopyShortfall) {
-        self.more.set(Self::SHORTFALL, shortfall);
-    }
-
-    /// The last backups that the copy has returned, and that the cluster does not list.
-    pub fn returned_backups(&self) -> Option<ReturnedBackups> {
-        self.more.read("location state", Self::RETURNED).ok().flatten()
-    }
-
-    /// Replaces the record of the unlisted backups that the copy has returned.
-    pub fn set_returned_backups(&mut self, backups: &ReturnedBackups) {
-        self.more.set(Self::RETURNED, backups);
-    }
 }

@@ -2,11 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cause, ClientReport, Run};
+use super::{Cause, Run};
 use crate::{ids::SeriesId, job::JobId, time::UnixMillis};
-
-/// The extension of a report that has a list of `JobReport`.
-const TAG: u32 = 60;
 
 /// The runs of one job. Times are by the client's clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,21 +22,6 @@ pub struct JobReport {
     pub series: Option<SeriesId>,
     /// The number of files that changed while its last run read them.
     pub torn_files: u64,
-}
-
-impl ClientReport {
-    /// The client's jobs. Releases before 0.6.0 report none.
-    pub fn jobs(&self) -> Vec<JobReport> {
-        self.more.read("report", TAG).ok().flatten().unwrap_or_default()
-    }
-
-    /// The same report, with these jobs.
-    pub fn with_jobs(mut self, jobs: &[JobReport]) -> Self {
-        if !jobs.is_empty() {
-            self.more.set(TAG, &jobs);
-        }
-        self
-    }
 }
 
 impl Cause {

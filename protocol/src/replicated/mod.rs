@@ -12,7 +12,6 @@ mod alert;
 mod attest;
 mod checks;
 mod client;
-mod cloud_only;
 mod command;
 mod copy;
 mod copy_damage;

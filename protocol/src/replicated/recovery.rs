@@ -5,25 +5,18 @@
 use super::ClientReport;
 use crate::ids::SnapshotId;
 
-/// The extension of a report that has the ids.
-const TAG: u32 = 50;
 /// A last state rarely consists of more than a few snapshots, and a client can already keep as many by sharing them.
 const SNAPSHOTS_MAX: usize = crate::limits::SHARES_MAX;
 
 impl ClientReport {
     /// The snapshots that an unfinished recovery reads. `None` if there is no such recovery.
     pub fn unfinished_recovery(&self) -> Option<Vec<SnapshotId>> {
-        let mut snapshots: Vec<SnapshotId> = self.more.read("report", TAG).ok().flatten()?;
-        snapshots.truncate(SNAPSHOTS_MAX);
-        Some(snapshots)
+        Some(self.claimed_recovery.as_ref()?.iter().copied().take(SNAPSHOTS_MAX).collect())
     }
 
     /// The same report, with the snapshots of an unfinished recovery if they are given.
     pub fn with_unfinished_recovery(mut self, snapshots: Option<Vec<SnapshotId>>) -> Self {
-        if let Some(mut snapshots) = snapshots {
-            snapshots.truncate(SNAPSHOTS_MAX);
-            self.more.set(TAG, &snapshots);
-        }
+        self.claimed_recovery = snapshots.map(|snapshots| snapshots.into_iter().take(SNAPSHOTS_MAX).collect());
         self
     }
 }
@@ -36,10 +29,10 @@ mod tests {
     fn snapshots_have_fixed_bytes_and_a_bounded_number() {
         let id = SnapshotId([7; 32]);
         let mut report = ClientReport::default().with_unfinished_recovery(Some(vec![id]));
-        assert_eq!(report.more.get(50), Some(&[&[1][..], &[7; 32]].concat()[..]));
+        assert_eq!(report.extensions().get(50), Some(&[&[1][..], &[7; 32]].concat()[..]));
         assert_eq!(ClientReport::default().with_unfinished_recovery(None), ClientReport::default());
 
-        report.more.set(TAG, &vec![id; 200]);
+        report.claimed_recovery = Some(vec![id; 200]);
         assert_eq!(report.unfinished_recovery(), Some(vec![id; SNAPSHOTS_MAX]));
     }
 }

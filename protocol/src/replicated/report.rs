@@ -4,15 +4,22 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{JobReport, PassedCheck, PolicyLoss, RunRecord, TornFiles};
 use crate::{
-    codec::extensions::Extensions, crypto::encryption::EncryptedBox, ids::OrderId, system::System, time::UnixMillis,
+    codec::extensions::{Extensible, Extensions},
+    crypto::encryption::EncryptedBox,
+    ids::{OrderId, SnapshotId},
+    record::Route,
+    system::System,
+    time::UnixMillis,
 };
 
 /// HPKE's `info` for the details that a client encrypts to the author of an order.
 pub const DETAILS_HPKE_INFO: &[u8] = b"nuthatch v2 details";
 
 /// The status that a client reports.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Extensible)]
+#[extensible(stored)]
 pub struct ClientReport {
     /// Its program and version.
     pub agent: String,
@@ -32,7 +39,56 @@ pub struct ClientReport {
     pub check: Option<Run>,
     /// The results of its recent orders.
     pub answers: Vec<OrderAnswer>,
-    /// Extension fields.
+    /// Its last upgrade, if that has failed.
+    #[tag(2)]
+    pub failed_upgrade: Option<FailedUpgrade>,
+    /// Whether its program understands orders to restore. Its configuration may still refuse them.
+    #[tag(4)]
+    pub understands_restore_orders: bool,
+    /// The code of its operating system; see [`Self::system`].
+    #[tag(6, if_malformed = u8::MAX)]
+    pub system_code: u8,
+    /// The numbers of torn files in its recent backups.
+    #[tag(16)]
+    pub torn_files: TornFiles,
+    /// The route of its latest connection.
+    #[tag(18)]
+    pub route: Route,
+    /// The number of cloud-only items that recent backups have left out.
+    #[tag(30)]
+    pub cloud_only_count: u64,
+    /// Its passed checks as it sent them. Read them with [`Self::passed_checks`].
+    #[tag(34)]
+    pub claimed_checks: Option<Vec<PassedCheck>>,
+    /// A damaged copy's name as it sent it. Read it with [`Self::damaged_copy`].
+    #[tag(36)]
+    pub claimed_damaged_copy: Option<String>,
+    /// The number of paths that still exist and that a recent backup of named paths no longer reads. A backup by policy
+    /// counts such paths among the problems of its run.
+    #[tag(44)]
+    pub lapsed_paths: u64,
+    /// The snapshots of a recovery as it sent them. Read them with [`Self::unfinished_recovery`].
+    #[tag(50)]
+    pub claimed_recovery: Option<Vec<SnapshotId>>,
+    /// Its jobs.
+    #[tag(60)]
+    pub jobs: Vec<JobReport>,
+    /// Its recent backups, oldest first.
+    #[tag(70)]
+    pub runs: Vec<RunRecord>,
+    /// The orders that it has started and not finished.
+    #[tag(72)]
+    pub running_orders: Vec<OrderId>,
+    /// Whether it has seen newer records than its only orchestrator has.
+    #[tag(74)]
+    pub is_ahead_of_server: bool,
+    /// The settings that it has lost, because the cluster went back to older policies.
+    #[tag(76)]
+    pub policy_loss: Option<PolicyLoss>,
+    /// The reason why it would refuse an order to restore, or `Some(None)` if it would carry one out.
+    #[tag(90)]
+    pub restore_order_refusal: Option<Option<Cause>>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
@@ -46,60 +102,9 @@ pub struct FailedUpgrade {
 }
 
 impl ClientReport {
-    /// The extension that has a `FailedUpgrade`.
-    const UPGRADE: u32 = 2;
-    /// The extension, empty, of a client whose program understands orders to restore.
-    const RESTORE_ORDERS: u32 = 4;
-    /// The extension that has the code of the client's operating system. Linux clients omit it.
-    const SYSTEM: u32 = 6;
-    /// The extension that has the result of `restore_order_refusal`.
-    const RESTORE_REFUSAL: u32 = 90;
-
     /// The operating system that the client claims to run. `None` if this release does not know it.
     pub fn system(&self) -> Option<System> {
-        self.more.read::<u8>("report", Self::SYSTEM).ok()?.map_or(Some(System::Linux), System::from_code)
-    }
-
-    /// The same report, from a client on this system.
-    pub fn with_system(mut self, system: System) -> Self {
-        if system != System::Linux {
-            self.more.set(Self::SYSTEM, &system.code());
-        }
-        self
-    }
-
-    /// Whether the client's program understands orders to restore. Its configuration may still refuse them.
-    pub fn understands_restore_orders(&self) -> bool {
-        self.more.get(Self::RESTORE_ORDERS).is_some()
-    }
-
-    /// The same report, from a program that understands orders to restore.
-    pub fn with_restore_orders(mut self) -> Self {
-        self.more.set(Self::RESTORE_ORDERS, &());
-        self
-    }
-
-    /// The reason why the client would refuse an order to restore, or `Some(None)` if it would carry one out. Clients up
-    /// to 0.7.0 do not say.
-    pub fn restore_order_refusal(&self) -> Option<Option<Cause>> {
-        self.more.read("report", Self::RESTORE_REFUSAL).ok().flatten()
-    }
-
-    /// The same report, with the reason why the client would refuse an order to restore, if it has one.
-    pub fn with_restore_order_refusal(mut self, refusal: Option<Cause>) -> Self {
-        self.more.set(Self::RESTORE_REFUSAL, &refusal);
-        self
-    }
-
-    /// Its last upgrade, if that has failed.
-    pub fn failed_upgrade(&self) -> Option<FailedUpgrade> {
-        self.more.read("report", Self::UPGRADE).ok().flatten()
-    }
-
-    /// The same report, with a failed upgrade if one is given.
-    pub fn with_failed_upgrade(mut self, failed: Option<FailedUpgrade>) -> Self {
-        failed.iter().for_each(|failed| self.more.set(Self::UPGRADE, failed));
-        self
+        System::from_code(self.system_code)
     }
 }
 
@@ -203,11 +208,35 @@ mod tests {
         for (system, bytes) in
             [(System::Linux, None), (System::Windows, Some(&[1][..])), (System::MacOs, Some(&[2][..]))]
         {
-            let report = ClientReport::default().with_system(system);
-            assert_eq!((report.more.get(6), report.system()), (bytes, Some(system)));
+            let report = ClientReport { system_code: system.code(), ..ClientReport::default() };
+            assert_eq!((report.extensions().get(6), report.system()), (bytes, Some(system)));
         }
-        let mut later = ClientReport::default();
-        later.more.set(6, &99_u8);
+        let later = ClientReport { system_code: 99, ..ClientReport::default() };
         assert_eq!(later.system(), None);
+    }
+
+    #[test]
+    fn tagged_fields_have_fixed_bytes() {
+        let report = ClientReport {
+            torn_files: TornFiles { by_policy: 1, named: 300 },
+            route: Route { is_tunnel: true, is_public: false },
+            cloud_only_count: 300,
+            lapsed_paths: 3,
+            is_ahead_of_server: true,
+            policy_loss: Some(PolicyLoss { settings: 2, revision: 300 }),
+            restore_order_refusal: Some(None),
+            ..ClientReport::default()
+        };
+        let expected: &[(u32, &[u8])] = &[
+            (16, &[1, 0xac, 2]),
+            (18, &[1, 0]),
+            (30, &[0xac, 2]),
+            (44, &[3]),
+            (74, &[]),
+            (76, &[2, 0xac, 2]),
+            (90, &[0]),
+        ];
+        assert_eq!(crate::codec::encode(&report.extensions()), crate::codec::encode(&expected));
+        assert_eq!(ClientReport::default().extensions(), Extensions::default());
     }
 }

@@ -1,14 +1,20 @@
 //! Calls from admins to orchestrators.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
+use super::{Activity, Health, StorageHealth};
 use crate::{
-    codec::{self, extensions::Extensions},
+    codec::{
+        self,
+        extensions::{Extensible, Extensions},
+    },
     crypto::sign::Signed,
     ids::{ClientId, DomainId, Hash, LeaseId, NodeId, PublicKey, TokenId},
     limits,
     record::{SignedRecord, Subject},
-    replicated::{Custody, Enrollment, HealthIssue, Machine, ledger::Item},
+    replicated::{Custody, Enrollment, HealthIssue, Machine, PassedCheck, ledger::Item},
     time::UnixMillis,
 };
 
@@ -41,7 +47,7 @@ impl std::fmt::Debug for PutEnrollmentSecret {
 pub struct Status {}
 
 /// One orchestrator's view of the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct NodeStatus {
     /// The orchestrator's id.
     pub node: NodeId,
@@ -81,38 +87,27 @@ pub struct NodeStatus {
     pub time_ahead: Option<TimeAhead>,
     /// Clients that have active clones.
     pub clients_shared: u64,
-    /// Extension fields.
-    pub more: Extensions,
-}
-
-impl NodeStatus {
-    const HEALTH_ISSUES: u32 = 2;
-    const RECORDS_BACKED_UP: u32 = 4;
-
-    /// The digest of the records in the newest ledger backup that this orchestrator wrote as the leader. The outer
-    /// option is none if its program does not report that.
-    pub fn records_backed_up(&self) -> Option<Option<Hash>> {
-        self.more.read("status", Self::RECORDS_BACKED_UP).ok().flatten()
-    }
-
-    /// The same status, with the digest of the records in this orchestrator's newest ledger backup.
-    pub fn with_records_backed_up(mut self, digest: Option<Hash>) -> Self {
-        self.more.set(Self::RECORDS_BACKED_UP, &digest);
-        self
-    }
-
     /// The health issues that only this orchestrator can observe.
-    pub fn health_issues(&self) -> Vec<HealthIssue> {
-        self.more.read("status", Self::HEALTH_ISSUES).ok().flatten().unwrap_or_default()
-    }
-
-    /// The same status, with these health issues.
-    pub fn with_health_issues(mut self, issues: &[HealthIssue]) -> Self {
-        if !issues.is_empty() {
-            self.more.set(Self::HEALTH_ISSUES, &issues);
-        }
-        self
-    }
+    #[tag(2)]
+    pub health_issues: Vec<HealthIssue>,
+    /// The digest of the records in the newest ledger backup that it wrote as the leader. The outer option is none if
+    /// its program does not report that.
+    #[tag(4)]
+    pub records_backed_up: Option<Option<Hash>>,
+    /// The state of each storage. Set it with [`Self::with_storages`].
+    #[tag(6)]
+    pub storages: Option<Vec<StorageHealth>>,
+    /// Whether any target receives alerts, which only admins can see in the records.
+    #[tag(20)]
+    pub has_alert_target: Option<bool>,
+    /// The voters that have recently acknowledged its leader.
+    #[tag(22)]
+    pub acknowledging_voters: Option<BTreeSet<u64>>,
+    /// The `Target::id_of` each alert target, unless there are very many. Set it with [`Self::with_target_ids`].
+    #[tag(24)]
+    pub target_ids: Option<Vec<Hash>>,
+    /// The other extensions.
+    pub more: Extensions,
 }
 
 /// The numbers of items whose timestamps change if the cluster time is set back.
@@ -156,7 +151,7 @@ pub struct ListClients {
 }
 
 /// A client, as an orchestrator knows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct ClientStatus {
     /// Its enrollment.
     pub enrollment: Enrollment,
@@ -172,52 +167,60 @@ pub struct ClientStatus {
     pub lease: Option<LeaseId>,
     /// The machines that act as this client, if it has clones.
     pub machines: Vec<Machine>,
-    /// Extension fields.
+    /// The state of its recovery kit and escrow, if it has reported one.
+    #[tag(2)]
+    pub custody: Option<Custody>,
+    /// Whether it is revoked only until its recovery kit gives it other keys.
+    #[tag(4)]
+    pub is_recoverable: bool,
+    /// Its health, unless it is permanently revoked.
+    #[tag(6)]
+    pub health: Option<Health>,
+    /// Its size and recent backups.
+    #[tag(8)]
+    pub activity: Option<Activity>,
+    /// The passed checks that the ledger has kept. Read them with [`Self::passed_checks`].
+    #[tag(34)]
+    pub kept_checks: Option<Vec<PassedCheck>>,
+    /// The guest key and the expiry of each of its open shares.
+    #[tag(36)]
+    pub shares: Vec<(PublicKey, UnixMillis)>,
+    /// The algorithm of each escrow box of its current ring key.
+    #[tag(38)]
+    pub escrow_algorithms: Vec<u32>,
+    /// Whether a copy has returned unlisted backups that may be newer than its snapshots.
+    #[tag(92)]
+    pub has_returned_backups: bool,
+    /// The other extensions.
     pub more: Extensions,
 }
 
 impl ClientStatus {
-    /// The extension that has its `Custody`.
-    pub const CUSTODY: u32 = 2;
-    /// The extension, empty, of a client that is revoked until its recovery kit gives it other keys.
-    pub const RECOVERABLE: u32 = 4;
-    /// The extension that has its `Health`.
-    pub const HEALTH: u32 = 6;
-    /// The extension that has its `Activity`.
-    pub const ACTIVITY: u32 = 8;
-    /// The extension that has the result of `shares`.
-    pub const SHARES: u32 = 36;
-    /// The extension that has the result of `escrow_algorithms`.
-    pub const ESCROW_ALGORITHMS: u32 = 38;
-
-    /// The algorithm of each escrow box of its current ring key. An older orchestrator lists none.
-    pub fn escrow_algorithms(&self) -> Vec<u32> {
-        self.more.read("escrow algorithms", Self::ESCROW_ALGORITHMS).ok().flatten().unwrap_or_default()
-    }
-
-    /// The guest key and the expiry of each of its open shares. An older orchestrator lists none.
-    pub fn shares(&self) -> Vec<(PublicKey, UnixMillis)> {
-        self.more.read("shares", Self::SHARES).ok().flatten().unwrap_or_default()
-    }
-
-    /// Its size and recent backups. None if the orchestrator runs an older program.
-    pub fn activity(&self) -> Option<super::Activity> {
-        self.more.read("activity", Self::ACTIVITY).ok().flatten()
-    }
-
-    /// Its health. `None` if it is permanently revoked, or the orchestrator runs an older program.
-    pub fn health(&self) -> Option<super::Health> {
-        self.more.read("health", Self::HEALTH).ok().flatten()
-    }
-
-    /// The state of its recovery kit and escrow, if it has reported one.
-    pub fn custody(&self) -> Option<Custody> {
-        self.more.read("custody", Self::CUSTODY).ok().flatten()
+    /// The status of a client of which only the enrollment is known.
+    pub fn new(enrollment: Enrollment) -> Self {
+        Self {
+            enrollment,
+            revoked: false,
+            connected: false,
+            snapshots: 0,
+            newest: None,
+            lease: None,
+            machines: Vec::new(),
+            custody: None,
+            is_recoverable: false,
+            health: None,
+            activity: None,
+            kept_checks: None,
+            shares: Vec::new(),
+            escrow_algorithms: Vec::new(),
+            has_returned_backups: false,
+            more: Extensions::default(),
+        }
     }
 
     /// Whether it is permanently revoked.
     pub fn is_permanently_revoked(&self) -> bool {
-        self.revoked && self.more.get(Self::RECOVERABLE).is_none()
+        self.revoked && !self.is_recoverable
     }
 }
 

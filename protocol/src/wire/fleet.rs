@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{EarlierGood, JobHealth, RunningBackup, RunningRestore};
 use crate::{
-    codec::extensions::Extensions,
+    codec::extensions::{Extensible, Extensions},
     ids::{ClientId, Hash, OrderId},
     record::{SignedRecord, Silence},
     replicated::{ClientReport, HealthIssue, OrderAnswer},
@@ -109,7 +110,7 @@ pub struct TestAlert {
 pub struct GetReferral {}
 
 /// Whether a client is protected, as an orchestrator judges it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Extensible)]
 pub struct Health {
     /// Its tags, including changes by its own policy.
     pub tags: Vec<String>,
@@ -125,39 +126,44 @@ pub struct Health {
     pub issues: Vec<HealthIssue>,
     /// The cluster time and contents of its last report, without the order results.
     pub report: Option<(UnixMillis, ClientReport)>,
-    /// Extension fields.
-    pub more: Extensions,
-}
-
-impl Health {
-    /// The extension that has a `Silence`.
-    const SILENCE: u32 = 2;
-    /// The empty extension of a client that has not come back.
-    const AWAITED: u32 = 90;
-
-    /// Whether the client has neither reported nor backed up since the cluster was rebuilt.
-    pub fn is_awaited_since_rebuild(&self) -> bool {
-        self.more.get(Self::AWAITED).is_some()
-    }
-
-    /// The same health, of a client that has not come back after a rebuild if `is_awaited`.
-    pub fn with_awaited_since_rebuild(mut self, is_awaited: bool) -> Self {
-        if is_awaited {
-            self.more.set(Self::AWAITED, &());
-        }
-        self
-    }
-
     /// The silence of the client's alerts, if one is in force.
-    pub fn silence(&self) -> Option<Silence> {
-        self.more.read("health", Self::SILENCE).ok().flatten()
-    }
-
-    /// The same health, with the silence that is in force.
-    pub fn with_silence(mut self, silence: Option<&Silence>) -> Self {
-        silence.iter().for_each(|silence| self.more.set(Self::SILENCE, silence));
-        self
-    }
+    #[tag(2)]
+    pub silence: Option<Silence>,
+    /// The progress of its running backup, if it reports that.
+    #[tag(4)]
+    pub running: Option<RunningBackup>,
+    /// The time of its newest snapshot that a copy holds. The outer option is none if there are no copies.
+    #[tag(6)]
+    pub newest_copied: Option<Option<UnixMillis>>,
+    /// The time of the held snapshot from before a loss of data.
+    #[tag(8)]
+    pub before_change: Option<UnixMillis>,
+    /// Whether the key of its domain is a recovery key for this client, and not only an escrow key.
+    #[tag(40)]
+    pub has_recovery_key: bool,
+    /// The machine's jobs without their `earlier_good`. Read them with [`Self::jobs`].
+    #[tag(60)]
+    pub listed_jobs: Vec<JobHealth>,
+    /// The `earlier_good` of each job, if any has one.
+    #[tag(62)]
+    pub earlier_good: Vec<Option<EarlierGood>>,
+    /// Its last good backup, if runs that failed have made the newest snapshots.
+    #[tag(64)]
+    pub before_failures: Option<EarlierGood>,
+    /// The bytes per second by which the running backup has recently advanced.
+    #[tag(70)]
+    pub backup_rate: Option<u64>,
+    /// The progress of the running restore.
+    #[tag(72)]
+    pub restoring: Option<RunningRestore>,
+    /// Whether it has neither reported nor backed up since the cluster was rebuilt.
+    #[tag(90)]
+    pub is_awaited_since_rebuild: bool,
+    /// Whether its keys are revoked, and it waits for a replacement.
+    #[tag(92)]
+    pub is_locked_out: bool,
+    /// The other extensions.
+    pub more: Extensions,
 }
 
 /// A client's size and its backups of the last days. Days are UTC days.

@@ -1,12 +1,15 @@
 //! The space of storages and the progress of running backups. Neither is replicated: orchestrators keep both in memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Health, NodeStatus};
+use super::{LockStatus, NodeStatus};
 use crate::{
-    codec::{self, extensions::Extensions},
+    codec::{
+        self,
+        extensions::{Extensible, Extensions},
+    },
     ids::{ClientId, Hash, RepositoryId},
     record::Storage,
     replicated::{Cause, CopyShortfall, HealthIssue},
@@ -45,7 +48,7 @@ impl RunningBackup {
 }
 
 /// The state of a storage, as one orchestrator sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct StorageHealth {
     /// Its repository.
     pub repository: RepositoryId,
@@ -61,59 +64,29 @@ pub struct StorageHealth {
     pub copies: Vec<(String, Option<UnixMillis>)>,
     /// Its other health issues, each with the name of the storage, domain or copy that has it.
     pub issues: Vec<(String, HealthIssue)>,
-    /// Extension fields.
+    /// Whether the primary is a built-in storage, which one machine serves.
+    #[tag(10)]
+    pub is_built_in: Option<bool>,
+    /// The names of the copies that answer and are always connected, so that they could become the primary.
+    #[tag(12)]
+    pub standby_copies: Option<Vec<String>>,
+    /// The shortfall of each copy that has one, by the copy's name.
+    #[tag(20)]
+    pub shortfalls: BTreeMap<String, CopyShortfall>,
+    /// The locks of each location that renews them, by the location's name.
+    #[tag(40)]
+    pub locks: BTreeMap<String, LockStatus>,
+    /// The names of the copies that have answered the last request.
+    #[tag(90)]
+    pub answering_copies: Option<Vec<String>>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
 impl StorageHealth {
-    const IS_BUILT_IN: u32 = 10;
-    const STANDBY_COPIES: u32 = 12;
-    const SHORTFALLS: u32 = 20;
-    const ANSWERING_COPIES: u32 = 90;
-
-    /// Whether the primary is a built-in storage, which one machine serves.
-    pub fn is_built_in(&self) -> bool {
-        self.more.read("storage health", Self::IS_BUILT_IN).ok().flatten().unwrap_or(false)
-    }
-
-    /// The names of the copies that answer and are always connected, so that they could become the primary.
-    pub fn standby_copies(&self) -> Vec<String> {
-        self.more.read("storage health", Self::STANDBY_COPIES).ok().flatten().unwrap_or_default()
-    }
-
-    /// The same state, with whether the primary is a built-in storage, and the copies that could become the primary.
-    pub fn with_redundancy(mut self, is_built_in: bool, standby_copies: &[String]) -> Self {
-        self.more.set(Self::IS_BUILT_IN, &is_built_in);
-        self.more.set(Self::STANDBY_COPIES, &standby_copies);
-        self
-    }
-
-    /// The names of the copies that have answered the last request. Orchestrators up to 0.7.0 do not say.
-    pub fn answering_copies(&self) -> Option<Vec<String>> {
-        self.more.read("storage health", Self::ANSWERING_COPIES).ok().flatten()
-    }
-
-    /// The same state, with the copies that have answered the last request.
-    pub fn with_answering_copies(mut self, names: &[String]) -> Self {
-        self.more.set(Self::ANSWERING_COPIES, &names);
-        self
-    }
-
-    /// The shortfall of each copy that has one, by the copy's name.
-    pub fn shortfalls(&self) -> BTreeMap<String, CopyShortfall> {
-        self.more.read("storage health", Self::SHORTFALLS).ok().flatten().unwrap_or_default()
-    }
-
     /// The shortfall of a copy, if it cannot restore some snapshot from before its last round.
     pub fn incomplete_copy(&self, name: &str) -> Option<CopyShortfall> {
-        self.shortfalls().remove(name).filter(|shortfall| shortfall.snapshots > 0)
-    }
-
-    /// Adds a copy's shortfall.
-    pub fn add_shortfall(&mut self, name: &str, shortfall: CopyShortfall) {
-        let mut shortfalls = self.shortfalls();
-        shortfalls.insert(name.to_owned(), shortfall);
-        self.more.set(Self::SHORTFALLS, &shortfalls);
+        self.shortfalls.get(name).copied().filter(|shortfall| shortfall.snapshots > 0)
     }
 }
 
@@ -153,53 +126,15 @@ fn percent(part: u64, whole: u64) -> u64 {
 }
 
 impl NodeStatus {
-    const STORAGES: u32 = 6;
     /// Half of what the extensions of a status may hold.
     const STORAGES_BYTES_MAX: usize = 32 << 10;
-    const HAS_ALERT_TARGET: u32 = 20;
-    const ACKNOWLEDGING: u32 = 22;
-    const TARGETS: u32 = 24;
     /// An eighth of what the extensions of a status may hold.
     const TARGETS_MAX: usize = 256;
 
-    /// The `Target::id_of` each alert target. None from an older program, or if there are very many.
-    pub fn target_ids(&self) -> Option<Vec<Hash>> {
-        self.more.read("status", Self::TARGETS).ok().flatten()
-    }
-
     /// The same status, with the ids of the alert targets if they fit.
     pub fn with_target_ids(mut self, ids: &[Hash]) -> Self {
-        if ids.len() <= Self::TARGETS_MAX {
-            self.more.set(Self::TARGETS, &ids);
-        }
+        self.target_ids = (ids.len() <= Self::TARGETS_MAX).then(|| ids.to_vec());
         self
-    }
-
-    /// The voters that have recently acknowledged this orchestrator's leader. None from an older program.
-    pub fn acknowledging_voters(&self) -> Option<BTreeSet<u64>> {
-        self.more.read("status", Self::ACKNOWLEDGING).ok().flatten()
-    }
-
-    /// The same status, with the voters that have recently acknowledged this orchestrator's leader.
-    pub fn with_acknowledging_voters(mut self, voters: &BTreeSet<u64>) -> Self {
-        self.more.set(Self::ACKNOWLEDGING, voters);
-        self
-    }
-
-    /// Whether any target receives alerts, which only admins can see in the records. None from an older program.
-    pub fn has_alert_target(&self) -> Option<bool> {
-        self.more.read("status", Self::HAS_ALERT_TARGET).ok().flatten()
-    }
-
-    /// The same status, which says whether any target receives alerts.
-    pub fn with_alert_target(mut self, has_any: bool) -> Self {
-        self.more.set(Self::HAS_ALERT_TARGET, &has_any);
-        self
-    }
-
-    /// The state of each storage. None if the orchestrator runs an older program.
-    pub fn storages(&self) -> Option<Vec<StorageHealth>> {
-        self.more.read("status", Self::STORAGES).ok().flatten()
     }
 
     /// The same status with these storages, or with as many of the first ones as fit.
@@ -209,35 +144,7 @@ impl NodeStatus {
             bytes += codec::encode(storage).len();
             bytes <= Self::STORAGES_BYTES_MAX
         });
-        self.more.set(Self::STORAGES, &storages);
-        self
-    }
-}
-
-impl Health {
-    const RUNNING: u32 = 4;
-    const NEWEST_COPIED: u32 = 6;
-
-    /// The progress of the client's running backup, if it reports that.
-    pub fn running(&self) -> Option<RunningBackup> {
-        self.more.read("health", Self::RUNNING).ok().flatten()
-    }
-
-    /// The same health, with a running backup if one is given.
-    pub fn with_running(mut self, running: Option<RunningBackup>) -> Self {
-        running.iter().for_each(|running| self.more.set(Self::RUNNING, running));
-        self
-    }
-
-    /// The time of the client's newest snapshot that a copy holds. The outer option is none if there are no copies.
-    pub fn newest_copied(&self) -> Option<Option<UnixMillis>> {
-        self.more.read("health", Self::NEWEST_COPIED).ok().flatten()
-    }
-
-    /// The same health, with the time of the client's newest snapshot in a copy. The outer `None` means that there are
-    /// no copies.
-    pub fn with_newest_copied(mut self, newest: Option<Option<UnixMillis>>) -> Self {
-        newest.iter().for_each(|newest| self.more.set(Self::NEWEST_COPIED, newest));
+        self.storages = Some(storages);
         self
     }
 }

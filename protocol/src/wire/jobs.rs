@@ -4,17 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Health;
 use crate::{
-    codec::extensions::Extensions,
     job::JobName,
     local::Status,
     replicated::{Cause, HealthIssue, Run},
     time::UnixMillis,
 };
-
-/// The extension of a `Health`, and of a local `Status`, that has a list of `JobHealth`.
-const TAG: u32 = 60;
-/// The extension beside it that has the `earlier_good` of each job, in the same order.
-const EARLIER_GOOD: u32 = 62;
 
 /// The state of one job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,37 +41,32 @@ pub struct EarlierGood {
     pub at: Option<UnixMillis>,
 }
 
-fn read_jobs(extensions: &Extensions, what: &'static str) -> Vec<JobHealth> {
-    let mut jobs: Vec<JobHealth> = extensions.read(what, TAG).ok().flatten().unwrap_or_default();
-    let earlier: Vec<Option<EarlierGood>> = extensions.read(what, EARLIER_GOOD).ok().flatten().unwrap_or_default();
+fn join_jobs(listed: &[JobHealth], earlier: &[Option<EarlierGood>]) -> Vec<JobHealth> {
+    let mut jobs = listed.to_vec();
     for (job, earlier_good) in jobs.iter_mut().zip(earlier) {
-        job.earlier_good = earlier_good;
+        job.earlier_good = *earlier_good;
     }
     jobs
 }
 
-fn write_jobs(extensions: &mut Extensions, jobs: &[JobHealth]) {
-    if jobs.is_empty() {
-        return;
+fn split_jobs(jobs: &[JobHealth]) -> (Vec<JobHealth>, Vec<Option<EarlierGood>>) {
+    let mut listed = jobs.to_vec();
+    let mut earlier: Vec<_> = listed.iter_mut().map(|job| job.earlier_good.take()).collect();
+    if earlier.iter().all(Option::is_none) {
+        earlier.clear();
     }
-    extensions.set(TAG, &jobs);
-    let earlier: Vec<Option<EarlierGood>> = jobs.iter().map(|job| job.earlier_good).collect();
-    if earlier.iter().any(Option::is_some) {
-        extensions.set(EARLIER_GOOD, &earlier);
-    } else {
-        extensions.remove(EARLIER_GOOD);
-    }
+    (listed, earlier)
 }
 
 impl Health {
     /// The machine's jobs, beginning with `main` unless that is off. It is empty for a machine without named jobs.
     pub fn jobs(&self) -> Vec<JobHealth> {
-        read_jobs(&self.more, "health")
+        join_jobs(&self.listed_jobs, &self.earlier_good)
     }
 
     /// The same health, with these jobs.
     pub fn with_jobs(mut self, jobs: &[JobHealth]) -> Self {
-        write_jobs(&mut self.more, jobs);
+        (self.listed_jobs, self.earlier_good) = split_jobs(jobs);
         self
     }
 }
@@ -85,12 +74,12 @@ impl Health {
 impl Status {
     /// The machine's jobs, as in [`Health::jobs`], with the runs that the orchestrators do not know yet.
     pub fn jobs(&self) -> Vec<JobHealth> {
-        read_jobs(&self.more, "status")
+        join_jobs(&self.listed_jobs, &self.earlier_good)
     }
 
     /// The same status, with these jobs.
     pub fn with_jobs(mut self, jobs: &[JobHealth]) -> Self {
-        write_jobs(&mut self.more, jobs);
+        (self.listed_jobs, self.earlier_good) = split_jobs(jobs);
         self
     }
 }

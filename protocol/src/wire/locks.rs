@@ -1,14 +1,8 @@
 //! The call and the answers about renewed Object Lock. Cluster version 10.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
-use super::StorageHealth;
-use crate::{ids::RepositoryId, record::Slot, replicated::LocationState, time::UnixMillis};
-
-/// The extension of a location's state, and of a storage's health, that describes locks.
-const LOCKS: u32 = 40;
+use crate::{ids::RepositoryId, record::Slot, time::UnixMillis};
 
 /// Asks whether the cluster's credential can renew the locks of a location. Only a test object is written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,30 +33,4 @@ pub struct LockStatus {
     pub period_days: u32,
     /// The end of the earliest lock that was read. None if an object has no lock.
     pub until: Option<UnixMillis>,
-}
-
-impl LocationState {
-    /// The locks of a location that renews them, in the answer to `GetCopies`.
-    pub fn locks(&self) -> Option<LockStatus> {
-        self.more.read("location state", LOCKS).ok().flatten()
-    }
-
-    /// Adds the location's locks to the answer to `GetCopies`.
-    pub fn set_locks(&mut self, locks: &LockStatus) {
-        self.more.set(LOCKS, locks);
-    }
-}
-
-impl StorageHealth {
-    /// The locks of each location that renews them, by the location's name.
-    pub fn locks(&self) -> BTreeMap<String, LockStatus> {
-        self.more.read("storage health", LOCKS).ok().flatten().unwrap_or_default()
-    }
-
-    /// Adds the locks of a location.
-    pub fn add_locks(&mut self, name: &str, locks: LockStatus) {
-        let mut all = self.locks();
-        all.insert(name.to_owned(), locks);
-        self.more.set(LOCKS, &all);
-    }
 }

@@ -4,8 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Health, Page, StorageHealth};
 use crate::{
-    codec::extensions::Extensions,
+    codec::extensions::{Extensible, Extensions},
     ids::ClientId,
+    job::JobName,
     replicated::{Condition, Custody, PassedCheck},
     time::UnixMillis,
 };
@@ -72,7 +73,7 @@ impl FleetReport {
 }
 
 /// One machine in a report.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct MachineReport {
     /// Its client.
     pub client: ClientId,
@@ -92,25 +93,26 @@ pub struct MachineReport {
     pub check: Option<PassedCheck>,
     /// Its health. None if it is permanently revoked.
     pub health: Option<Health>,
-    /// Extension fields.
+    /// The time from which the figures about the period are complete, if the ledger has dropped records from before it.
+    /// `backups` and `bytes_added` are then too low, and `missed` counts only from that time.
+    #[tag(2)]
+    pub complete_from: Option<UnixMillis>,
+    /// The figures of its jobs, beginning with `main`. It is empty unless the machine has had named jobs in the period.
+    #[tag(4)]
+    pub jobs: Vec<JobFigures>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
-impl MachineReport {
-    /// The extension that holds the result of `complete_from`.
-    const COMPLETE_FROM: u32 = 2;
-
-    /// The time from which the figures about the period are complete, if the ledger has dropped records from before it.
-    /// `backups` and `bytes_added` are then too low, and `missed` counts only from that time.
-    pub fn complete_from(&self) -> Option<UnixMillis> {
-        self.more.read("machine in a report", Self::COMPLETE_FROM).ok().flatten()
-    }
-
-    /// The same report, marked as complete only from this time if one is given.
-    pub fn with_complete_from(mut self, from: Option<UnixMillis>) -> Self {
-        from.iter().for_each(|from| self.more.set(Self::COMPLETE_FROM, from));
-        self
-    }
+/// The backups of one job in the period of a report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobFigures {
+    /// The job.
+    pub name: JobName,
+    /// The number of its complete backups.
+    pub backups: u64,
+    /// The number of its scheduled runs that it missed. None if none were scheduled, or too many to count.
+    pub missed: Option<u64>,
 }
 
 /// One storage in a report.

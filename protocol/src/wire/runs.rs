@@ -2,19 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Health;
 use crate::{
     codec::extensions::Extensions,
     ids::{ClientId, SnapshotId},
-    local::Status,
     replicated::RunRecord,
     time::UnixMillis,
 };
-
-/// The extension of a `Health`, and of a local `Status`, that has the running backup's bytes per second.
-const BACKUP_RATE: u32 = 70;
-/// The extension of both that has a `RunningRestore`.
-const RESTORING: u32 = 72;
 
 /// Asks for a client's recent backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,49 +56,4 @@ pub struct RunningRestore {
     pub bytes_expected: Option<u64>,
     /// Its recent speed. None at first, and while it waits.
     pub bytes_per_sec: Option<u64>,
-}
-
-impl Health {
-    /// The bytes per second by which the running backup has recently advanced.
-    pub fn backup_rate(&self) -> Option<u64> {
-        self.more.read("health", BACKUP_RATE).ok().flatten()
-    }
-
-    /// The progress of the client's running restore.
-    pub fn restoring(&self) -> Option<RunningRestore> {
-        self.more.read("health", RESTORING).ok().flatten()
-    }
-
-    /// The same health, with the running backup's speed and the running restore's progress, where they are given.
-    pub fn with_progress(mut self, backup_rate: Option<u64>, restoring: Option<RunningRestore>) -> Self {
-        set_progress(&mut self.more, backup_rate, restoring);
-        self
-    }
-}
-
-impl Status {
-    /// The bytes per second by which the running backup has recently advanced.
-    pub fn backup_rate(&self) -> Option<u64> {
-        self.more.read("status", BACKUP_RATE).ok().flatten()
-    }
-
-    /// The progress of the machine's running restore.
-    pub fn restoring(&self) -> Option<RunningRestore> {
-        self.more.read("status", RESTORING).ok().flatten()
-    }
-
-    /// The same status, with the running backup's speed and the running restore's progress, where they are given.
-    pub fn with_progress(mut self, backup_rate: Option<u64>, restoring: Option<RunningRestore>) -> Self {
-        set_progress(&mut self.more, backup_rate, restoring);
-        self
-    }
-}
-
-fn set_progress(more: &mut Extensions, backup_rate: Option<u64>, restoring: Option<RunningRestore>) {
-    if let Some(rate) = backup_rate {
-        more.set(BACKUP_RATE, &rate);
-    }
-    if let Some(restore) = restoring {
-        more.set(RESTORING, &restore);
-    }
 }

@@ -78,8 +78,8 @@ fn words(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// The declarations of a source that derive `Serialize`, without documentation,
-/// attributes and visibility.
+/// The declarations of a source that derive `Serialize` or `Extensible`, without documentation, visibility and
+/// attributes other than tags.
 fn declarations(source: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut serialized = false;
@@ -88,14 +88,16 @@ fn declarations(source: &str) -> Vec<String> {
         let line = line.split("//").next().unwrap_or_default().trim_end();
         let bare = line.trim_start().replace("pub(crate) ", "").replace("pub ", "");
         if let Some(declaration) = &mut open {
-            if !bare.starts_with("#[") && !bare.is_empty() {
+            if let Some(tag) = bare.strip_prefix("#[tag(") {
+                declaration.push(format!("#[tag({})]", tag.split([',', ')']).next().unwrap_or_default()));
+            } else if !bare.starts_with("#[") && !bare.is_empty() {
                 declaration.push(bare);
             }
             if line == "}" {
                 found.extend(open.take().map(|declaration| words(&declaration.join(" "))));
             }
         } else if line.starts_with("#[derive(") {
-            serialized = line.contains("Serialize");
+            serialized = line.contains("Serialize") || line.contains("Extensible");
         } else if (line.starts_with("pub struct ") || line.starts_with("pub enum ")) && std::mem::take(&mut serialized)
         {
             if line.ends_with('{') {

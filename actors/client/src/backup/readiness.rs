@@ -14,7 +14,7 @@ use protocol::{
     ids::Sha256,
     names::{ObjectName, ObjectPrefix},
     replicated::{Cause, IssueKind},
-    wire::{self, ClientStatus},
+    wire,
 };
 use repo::{CancellationToken, RepoError, RepoErrorKind, RunProgress};
 
@@ -146,7 +146,7 @@ impl Client {
     /// Whether the storage is known to refuse backups. Orchestrators before 0.5.0 do not say.
     async fn is_storage_full(&self, configuration: &ClientConfiguration) -> bool {
         let Ok(page) = self.link.call(wire::ListClients { after: None }).await else { return false };
-        let health = page.items.first().and_then(ClientStatus::health).unwrap_or_default();
+        let health = page.items.into_iter().next().and_then(|client| client.health).unwrap_or_default();
         let is_reported = health.issues.iter().any(|issue| issue.kind == IssueKind::StorageFull);
 
         // A storage is also reported as full at its stated capacity, which refuses nothing.

@@ -372,5 +372,5 @@ pub(super) fn record_of_snapshot(snapshot: Snapshot) -> SnapshotRecord {
         adopted: Vec::new(),
         more: Default::default(),
     }
-    .with_imported(snapshot.commit.original_time())
+    .with_imported(snapshot.commit.original_time)
 }

@@ -9,7 +9,7 @@ use protocol::{
     ids::RepositoryId,
     replicated::{CheckScope, PassedCheck, ShareRead},
     time::UnixMillis,
-    wire::{self, ClientStatus},
+    wire,
 };
 use repo::VerifyReport;
 
@@ -55,7 +55,7 @@ impl Client {
 
         // Another directory with the same keys may have made the last backup, and this one's report would hide its failure.
         let own_status = self.link.call(wire::ListClients { after: None }).await?;
-        let health = own_status.items.first().and_then(ClientStatus::health);
+        let health = own_status.items.into_iter().next().and_then(|client| client.health);
         if let Some((_, last_report)) = health.and_then(|health| health.report) {
             let report = Box::new(last_report.with_passed_checks(&passed_checks));
             return self.link.call(wire::RecordRuns { report }).await;

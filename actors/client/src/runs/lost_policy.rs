@@ -77,7 +77,8 @@ impl Client {
                 return Ok(());
             }
             change(env, |followed| followed.is_ahead_of_server = true).await;
-            let report = Box::new(status_report(env, self.policy.as_deref()).with_ahead_of_server(true));
+            let mut report = Box::new(status_report(env, self.policy.as_deref()));
+            report.is_ahead_of_server = true;
             peer.call(wire::RecordRuns { report }, FETCH_TIMEOUT).await
         });
         let sent = sent.await;

@@ -17,6 +17,8 @@ pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> Clien
     let (policy, not_understood) =
         followed.map_or((0, 0), |current| (current.index_number, current.layers.resolve().not_understood_count()));
     let log = RunLog::load(env);
+    let checks = check_log::load(env);
+    let last_policy = lost_policy::load(env);
     let report = ClientReport {
         agent: AGENT.into(),
         policy,
@@ -27,26 +29,24 @@ pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> Clien
         backup: log.last_backup.as_ref().map(|last| last.run),
         check: log.last_check.as_ref().map(|last| last.run),
         answers: log.answers.clone(),
-        more: Default::default(),
+        failed_upgrade: load_upgrades(&*env.disk).failure().map(|(failed, _)| failed),
+        understands_restore_orders: true,
+        system_code: env.files.system().code(),
+        torn_files: torn_files::totals(env),
+        route: actors_net::link::LastRoute::load(env).route(),
+        cloud_only_count: cloud_only::largest_count(env),
+        claimed_damaged_copy: checks.damaged_copy().map(String::from),
+        lapsed_paths: cloud_only::largest_lapsed_count(env),
+        jobs: JobLog::load(env).reports(env),
+        running_orders: log.unanswered_orders.clone(),
+        is_ahead_of_server: last_policy.is_ahead_of_server,
+        policy_loss: last_policy.loss(),
+        restore_order_refusal: Some(restore_order_refusal(env)),
+        ..ClientReport::default()
     };
-    let checks = check_log::load(env);
-    let last_policy = lost_policy::load(env);
     let report = report
-        .with_ahead_of_server(last_policy.is_ahead_of_server)
-        .with_policy_loss(last_policy.loss())
-        .with_running_orders(&log.unanswered_orders)
-        .with_jobs(&JobLog::load(env).reports(env))
-        .with_restore_orders()
-        .with_restore_order_refusal(restore_order_refusal(env))
         .with_unfinished_recovery(state::RECOVERY_JOB.load(&*env.disk).flatten().map(|recovery| recovery.used))
-        .with_passed_checks(&checks.passed_checks())
-        .with_damaged_copy(checks.damaged_copy())
-        .with_system(env.files.system())
-        .with_route(actors_net::link::LastRoute::load(env).route())
-        .with_torn_files(torn_files::totals(env))
-        .with_cloud_only(cloud_only::largest_count(env))
-        .with_lapsed_paths(cloud_only::largest_lapsed_count(env))
-        .with_failed_upgrade(load_upgrades(&*env.disk).failure().map(|(failed, _)| failed));
+        .with_passed_checks(&checks.passed_checks());
     run_history::add_to_report(report, history::records(env))
 }
 

@@ -27,7 +27,7 @@ impl ManifestFigures {
         let Snapshot { manifest, commit, .. } = shown.as_ref().ok()?;
         let totals = CommitTotals {
             stats: manifest.stats,
-            counts: commit.file_counts().unwrap_or_default(),
+            counts: commit.file_counts.unwrap_or_default(),
             excluded: manifest.excluded_files(),
             is_rewritten: manifest.original().is_some(),
             bytes_added: None,

@@ -1,6 +1,6 @@
 //! Backups of this machine that the cluster does not list, as after a rebuild from the older of two disks.
 
-use protocol::wire::{self, ClientStatus};
+use protocol::wire;
 
 use crate::Client;
 
@@ -9,6 +9,6 @@ impl Client {
     #[env::boxed]
     pub async fn has_returned_backups(&self) -> bool {
         let listed = self.link.call(wire::ListClients { after: None }).await;
-        listed.is_ok_and(|page| page.items.iter().any(ClientStatus::has_returned_backups))
+        listed.is_ok_and(|page| page.items.iter().any(|client| client.has_returned_backups))
     }
 }

@@ -70,7 +70,7 @@ impl<'a> ClusterView<'a> {
         let reports = self.statuses().filter_map(|(node, status)| {
             let is_leader = status.leader == Some(node.voter);
             let rank = (is_leader, status.applied);
-            Some((rank, status.storages()?))
+            Some((rank, status.storages.clone()?))
         });
         reports.max_by_key(|(rank, _)| *rank).map(|(_, storages)| storages).unwrap_or_default()
     }

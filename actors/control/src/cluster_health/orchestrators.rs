@@ -56,7 +56,7 @@ pub(super) fn add_reported_issues(view: &ClusterView<'_>, issues: &mut ClusterIs
     };
 
     for (node, status) in view.statuses() {
-        for issue in status.health_issues().into_iter().filter(|issue| !is_repeated(issue)).take(REPORTED_MAX) {
+        for issue in status.health_issues.iter().filter(|issue| !is_repeated(issue)).take(REPORTED_MAX).cloned() {
             // Whichever orchestrator leads reports the limits of the cluster, and a new leader must keep their alert.
             if issue.kind == IssueKind::Limit {
                 issues.add(issue);

@@ -18,7 +18,7 @@ pub fn leader_support(view: &ClusterView<'_>) -> LeaderSupport {
     let reports = view.statuses().filter_map(|(node, status)| {
         let leader = status.leader?;
         let has_leader_answered = view.statuses().any(|(other, _)| other.voter == leader);
-        let acknowledging = match status.acknowledging_voters() {
+        let acknowledging = match status.acknowledging_voters.clone() {
             Some(voters) if node.voter == leader || !has_leader_answered => voters,
             None if node.voter == leader => followers_of_older_program(view, node, status),
             _ => return None,

@@ -17,7 +17,7 @@ struct Reported<'a> {
 fn report(roster: &mut Roster, index: usize, Reported { term, leader, acknowledging }: Reported<'_>) {
     let status = roster.nodes[index].1.clone().unwrap();
     let status =
-        NodeStatus { term, leader, ..status }.with_acknowledging_voters(&acknowledging.iter().copied().collect());
+        NodeStatus { term, leader, acknowledging_voters: Some(acknowledging.iter().copied().collect()), ..status };
     roster.nodes[index].1 = Ok(status);
 }
 
@@ -136,14 +136,20 @@ fn promotion_is_advised_only_for_the_newest_copy_that_can_take_over() {
                 copy("empty", None),
             ],
             issues: vec![("main/full".into(), new_issue(IssueKind::StorageFull, "", ""))],
+            is_built_in: None,
+            standby_copies: None,
+            shortfalls: Default::default(),
+            locks: Default::default(),
+            answering_copies: None,
             more: Default::default(),
         };
         let shortfall =
             protocol::replicated::CopyShortfall { began: UnixMillis(5), snapshots: 1, ..Default::default() };
-        storage.add_shortfall("partial", shortfall);
+        storage.shortfalls.insert("partial".into(), shortfall);
+        storage.standby_copies = Some(standby.to_vec());
         let mut roster = acknowledged_by_all();
         let status = roster.nodes[0].1.clone().unwrap();
-        roster.nodes[0].1 = Ok(status.with_storages(vec![storage.with_redundancy(false, standby)]));
+        roster.nodes[0].1 = Ok(status.with_storages(vec![storage]));
         let mut answers = answers(&roster);
         for seen in answers.diagnostics.iter_mut().flatten() {
             seen.unreachable.push(Unreachable { storage: "main".into(), why: "no route".into() });

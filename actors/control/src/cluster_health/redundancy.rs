@@ -55,7 +55,8 @@ pub fn single_points(view: &ClusterView<'_>, storages: &[Storage]) -> Vec<Single
     let mut points = Vec::new();
     for storage in storages {
         let host = host_of(&storage.endpoint);
-        let is_built_in = states.iter().any(|state| state.repository == storage.repository && state.is_built_in());
+        let is_built_in =
+            states.iter().any(|state| state.repository == storage.repository && state.is_built_in == Some(true));
         if is_built_in || voters_by_host.contains_key(host) {
             points.push(SinglePointOfFailure::Storage { name: storage.name.clone(), host: host.into() });
         }
@@ -97,7 +98,7 @@ pub(super) fn advise_promotion(view: &ClusterView<'_>, wording: &IssueFormatters
 
 /// The best copy to promote, and the start of its last round.
 fn best_copy_to_promote(storage: &StorageHealth) -> Option<(&str, UnixMillis)> {
-    let standby = storage.standby_copies();
+    let standby = storage.standby_copies.clone().unwrap_or_default();
     let mut candidates = Vec::new();
     for (name, complete_as_of) in &storage.copies {
         if !standby.contains(name) || is_unfit_for_promotion(storage, name) {

@@ -69,6 +69,11 @@ fn describe_storage(
         is_full: false,
         copies: Vec::new(),
         issues: stopped_prune_issues((records, ledger), locations),
+        is_built_in: None,
+        standby_copies: None,
+        shortfalls: Default::default(),
+        locks: Default::default(),
+        answering_copies: None,
         more: Default::default(),
     };
 
@@ -88,10 +93,10 @@ fn describe_storage(
             storage.is_full = findings.space.is_full;
         } else if state.round.is_some() && !findings.has_lost_round(state) {
             storage.copies.push((status.name.clone(), copies::complete_as_of(state)));
-            if let Some(shortfall) = state.shortfall()
+            if let Some(shortfall) = state.shortfall
                 && (shortfall.snapshots > 0 || shortfall.is_exhausted)
             {
-                storage.add_shortfall(&status.name, shortfall);
+                storage.shortfalls.insert(status.name.clone(), shortfall);
             }
         } else {
             storage.copies.push((status.name.clone(), None));
@@ -230,15 +235,15 @@ fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMill
     if let Some(error) = copy.state.sweep.as_ref().and_then(|sweep| sweep.problem.as_ref()) {
         issues.push(problem::copies::failed_check(&copy.name, error));
     }
-    if let Some(shortfall) = copy.state.shortfall()
+    if let Some(shortfall) = copy.state.shortfall
         && shortfall.snapshots > 0
     {
         issues.push(incomplete_copy_issue(copy, &shortfall));
     }
-    if let Some(backups) = copy.state.returned_backups()
+    if let Some(backups) = copy.state.returned_backups.as_ref()
         && now < backups.at.plus_secs(REPAIRS_RECENT_SECS)
     {
-        issues.push(problem::copies::returned_backups(&copy.name, &backups));
+        issues.push(problem::copies::returned_backups(&copy.name, backups));
     }
     issues
 }
@@ -247,7 +252,7 @@ fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMill
 fn incomplete_copy_issue(copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
     let contents = copies::CopyContents::of(&copy.state);
     let is_exact = !contents.damage().has_unlisted_snapshots && contents.damage().unchecked.is_empty();
-    let is_only_counted = copy.state.damage().is_none() && contents.damage().has_unlisted_snapshots;
+    let is_only_counted = copy.state.damage.is_none() && contents.damage().has_unlisted_snapshots;
     let source = if is_only_counted {
         MissingDataSource::Unknown
     } else if shortfall.curable == 0 {

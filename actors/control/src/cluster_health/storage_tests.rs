@@ -24,6 +24,11 @@ fn an_issue_that_the_leader_has_found_in_a_storage_is_a_problem_of_the_cluster()
         is_full: false,
         copies: Vec::new(),
         issues: vec![("usb".into(), issue.clone())],
+        is_built_in: None,
+        standby_copies: None,
+        shortfalls: Default::default(),
+        locks: Default::default(),
+        answering_copies: None,
         more: Default::default(),
     };
     let issues = change(|index, status| {

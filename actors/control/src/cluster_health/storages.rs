@@ -40,7 +40,8 @@ pub(super) fn check_reachability(view: &ClusterView<'_>, answers: &OrchestratorA
     let answering_count = answers.diagnostics.iter().flatten().count();
     for (storage, (error, names)) in unreachable {
         if names.len() == answering_count {
-            let is_built_in = view.storages().iter().any(|health| health.name == storage && health.is_built_in());
+            let is_built_in =
+                view.storages().iter().any(|health| health.name == storage && health.is_built_in == Some(true));
             let outage = sentences::classify_outage(error);
             let issue = issues.add(problem::storages::unreachable(storage, outage, error, is_built_in));
             issue.outage = Some(outage);

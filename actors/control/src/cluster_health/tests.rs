@@ -91,6 +91,12 @@ pub(super) fn well() -> Roster {
         suspect_objects: 0,
         time_ahead: None,
         clients_shared: 0,
+        health_issues: Vec::new(),
+        records_backed_up: None,
+        storages: None,
+        has_alert_target: None,
+        acknowledging_voters: None,
+        target_ids: None,
         more: Default::default(),
     };
     let nodes = orchestrators.iter().map(|node| (node.clone(), Ok(status(node)))).collect();

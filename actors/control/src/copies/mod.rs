@@ -53,7 +53,7 @@ pub fn location_statuses(records: &RecordSet, ledger: &Ledger) -> Vec<StorageCop
         let repository = copy.storage.repository;
         let mut status = location(copy);
         if let Some(shortfall) = CopyContents::of(&status.state).shortfall(ledger, &repository) {
-            status.state.set_shortfall(&shortfall);
+            status.state.shortfall = Some(shortfall);
         }
         status
     };
@@ -73,7 +73,7 @@ pub fn age_secs(copy: &LocationStatus, now: UnixMillis) -> Option<u64> {
 
 /// Whether a copy, as `location_statuses` describes it, cannot restore some listed snapshot from before its last round.
 pub fn is_incomplete(state: &LocationState) -> bool {
-    match state.shortfall() {
+    match state.shortfall {
         Some(shortfall) => shortfall.snapshots > 0,
         // An orchestrator of 0.5.0 or earlier has answered.
         None => state.round.is_some_and(|round| round.damaged > 0),

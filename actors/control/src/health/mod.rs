@@ -158,7 +158,16 @@ impl HealthJudge {
         keep_worst_of_each_kind(&mut issues);
         advise_recovery_first(&mut issues);
 
-        let report = machine.report.map(|report| ClientReport { answers: Vec::new(), ..report.clone() }.with_runs(&[]));
+        let report =
+            machine.report.map(|report| ClientReport { answers: Vec::new(), runs: Vec::new(), ..report.clone() });
+        let storages_with_copies = &self.observed.storages_with_copies;
+        let copied = if storages_with_copies.is_empty() {
+            None
+        } else {
+            let newest_copied = self.summaries.newest_copied(storages_with_copies, ledger, client);
+            Some(newest_copied.map(|at| ledger.corrected_time(at)))
+        };
+        let has_failed_since = jobs.last_before_failures < jobs.leading.newest;
         let mut health = Health {
             tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.attributes.tags),
             newest: jobs.leading.newest,
@@ -167,27 +176,16 @@ impl HealthJudge {
             overdue_secs: jobs.overdue.map(|overdue| overdue.as_secs()),
             issues,
             report: machine.reported_at.zip(report),
-            more: Default::default(),
+            silence: silence.cloned(),
+            running: machine.running_backup,
+            newest_copied: copied,
+            before_change: held.last_good_at(ledger, jobs.leading.newest),
+            before_failures: has_failed_since.then_some(EarlierGood { at: jobs.last_before_failures }),
+            is_awaited_since_rebuild: machine.is_awaited,
+            is_locked_out: machine.is_locked_out,
+            ..Health::default()
         };
-        if let Some(last_good) = held.last_good_at(ledger, health.newest) {
-            health.more.set(verdict::BEFORE_CHANGE_EXTENSION, &last_good);
-        }
-        if jobs.last_before_failures < health.newest {
-            health.more.set(verdict::BEFORE_FAILURES_EXTENSION, &EarlierGood { at: jobs.last_before_failures });
-        }
-        if machine.is_locked_out {
-            health.more.set(verdict::LOCKED_OUT_EXTENSION, &());
-        }
         crate::escrow::mark_recovery_key(&mut health, records.domain(&enrollment.domain));
-        let storages_with_copies = &self.observed.storages_with_copies;
-        let copied = if storages_with_copies.is_empty() {
-            None
-        } else {
-            let newest_copied = self.summaries.newest_copied(storages_with_copies, ledger, client);
-            Some(newest_copied.map(|at| ledger.corrected_time(at)))
-        };
-        let health = health.with_silence(silence).with_running(machine.running_backup).with_newest_copied(copied);
-        let health = health.with_awaited_since_rebuild(machine.is_awaited);
         Some((health.with_jobs(&jobs.named_jobs), policy))
     }
 
@@ -203,7 +201,7 @@ impl HealthJudge {
         let reported = ledger.last_report(client);
         let is_running = ledger.open_leases_of(client).next().is_some();
         let has_next_run = reported.is_some_and(|StoredReport { report, .. }| {
-            report.next_run.is_some() || report.jobs().iter().any(|job| job.next_run.is_some())
+            report.next_run.is_some() || report.jobs.iter().any(|job| job.next_run.is_some())
         });
         let is_locked_out = records.are_keys_revoked(client, enrollment.certificate_number);
         let newest_lease = ledger.newest_complete_backup(client).map(|snapshot| snapshot.commit.lease);

@@ -16,7 +16,7 @@ impl MachineFacts<'_> {
     pub(super) fn reported_issues(&self, records: &crate::RecordSet) -> Vec<HealthIssue> {
         let Some(report) = self.report else { return Vec::new() };
         let mut issues = Vec::new();
-        let torn = report.torn_files();
+        let torn = report.torn_files;
         let ignores_errors = self.policy.values.file_errors == FileErrors::Ignore;
         let files = torn.by_policy.saturating_add(torn.named);
         if files > 0 {
@@ -28,19 +28,20 @@ impl MachineFacts<'_> {
             };
             issues.push(backups::torn_in_main(&self.command_argument(), facts));
         }
-        if report.cloud_only_count() > 0 {
+        if report.cloud_only_count > 0 {
             // Most Windows machines have some cloud-only files, so a warning for each would hide the real problems.
             let is_majority =
-                report.backup.is_some_and(|run| run.failed.is_none() && report.cloud_only_count() > run.files);
+                report.backup.is_some_and(|run| run.failed.is_none() && report.cloud_only_count > run.files);
             let severity = if is_majority && !ignores_errors { Severity::Warning } else { Severity::Info };
-            issues.push(backups::cloud_only(report.cloud_only_count(), severity));
+            issues.push(backups::cloud_only(report.cloud_only_count, severity));
         }
-        if report.lapsed_paths() > 0 && !ignores_errors {
-            issues.push(backups::lapsed(report.lapsed_paths()));
+        if report.lapsed_paths > 0 && !ignores_errors {
+            issues.push(backups::lapsed(report.lapsed_paths));
         }
         // The version is the policy's, not what a client has made up.
         let target_version = self.policy.values.target_version(&self.enrollment.client).map(ToString::to_string);
-        if let Some(failed) = report.failed_upgrade().filter(|failed| Some(&failed.version) == target_version.as_ref())
+        if let Some(failed) =
+            report.failed_upgrade.as_ref().filter(|failed| Some(&failed.version) == target_version.as_ref())
         {
             issues.push(machines::upgrade_failed(&self.command_argument(), &failed.version, failed.cause));
         }
@@ -54,10 +55,10 @@ impl MachineFacts<'_> {
             issues.push(machines::paused(&self.command_argument(), until));
         }
         // Several orchestrators notice a rollback by themselves, so such a report can only be false.
-        if report.is_ahead_of_server() && records.roster().len() <= 1 {
+        if report.is_ahead_of_server && records.roster().len() <= 1 {
             issues.push(machines::ahead_of_server());
         }
-        if let Some(loss) = report.policy_loss() {
+        if let Some(loss) = report.policy_loss {
             issues.push(machines::policy_lost(&self.command_argument(), loss));
         }
         if report.unfinished_recovery().is_some() {

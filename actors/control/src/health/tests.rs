@@ -179,7 +179,7 @@ fn missing_check_raises_no_alert_without_an_agent_or_a_schedule_or_for_a_late_ma
 #[test]
 fn damage_in_a_copy_is_a_failed_check_that_names_it() {
     let mut world = World::new(&[]);
-    world.record_runs(1, checked(Some(1), None).with_damaged_copy(Some("usb")));
+    world.record_runs(1, ClientReport { claimed_damaged_copy: Some("usb".into()), ..checked(Some(1), None) });
     let issues = without_fixture_issues(world.health(1).unwrap()).issues;
     assert!(matches!(&issues[..], [it] if it.kind == IssueKind::CheckFailed && it.text.contains("\"usb\"")));
 }
@@ -259,7 +259,10 @@ fn machine_without_an_agent_or_a_schedule_is_marked_as_manual() {
 fn files_that_changed_are_not_counted_as_unreadable() {
     let mut world = World::new(&[]);
     for (problems, expected) in [(2, "inconsistent"), (3, "file_errors inconsistent")] {
-        world.record_runs(1, ran(1, None, problems).with_torn_files(TornFiles { by_policy: 2, named: 0 }));
+        world.record_runs(
+            1,
+            ClientReport { torn_files: TornFiles { by_policy: 2, named: 0 }, ..ran(1, None, problems) },
+        );
         assert_eq!(world.kinds(1), expected);
     }
 }
@@ -287,7 +290,7 @@ fn backup_that_misses_most_files_does_not_protect_the_machine() {
 fn lapsed_paths_of_a_named_backup_are_file_errors() {
     for (settings, expected) in [(&[][..], "file_errors"), (&["file_errors=ignore"], "")] {
         let mut world = World::new(settings);
-        world.record_runs(1, ClientReport::default().with_lapsed_paths(2));
+        world.record_runs(1, ClientReport { lapsed_paths: 2, ..ClientReport::default() });
         assert_eq!(world.kinds(1), expected);
     }
 }
@@ -297,7 +300,7 @@ fn torn_files_leave_a_machine_unprotected_even_if_the_policy_ignores_file_errors
     let mut world = World::new(&["file_errors=ignore"]);
     world.back_up(1, true);
     for (by_policy, named, is_protected) in [(1, 0, false), (0, 1, false), (0, 0, true)] {
-        world.record_runs(1, ran(1, None, by_policy).with_torn_files(TornFiles { by_policy, named }));
+        world.record_runs(1, ClientReport { torn_files: TornFiles { by_policy, named }, ..ran(1, None, by_policy) });
         let mut health = world.health(1).unwrap();
         health.issues.retain(|issue| issue.kind == IssueKind::Inconsistent);
         let verdict = MachineVerdict::of(&health);
@@ -315,7 +318,7 @@ fn cloud_only_files_are_a_warning_if_they_outnumber_the_stored_files() {
         (&["file_errors=ignore"], 20, Some(Severity::Info)),
     ] {
         let mut world = World::new(settings);
-        world.record_runs(1, ran(1, None, 0).with_cloud_only(count));
+        world.record_runs(1, ClientReport { cloud_only_count: count, ..ran(1, None, 0) });
         let issue = world.health(1).unwrap().issues.into_iter().find(|issue| issue.kind == IssueKind::CloudOnly);
         assert_eq!(issue.map(|issue| issue.severity), expected, "{count} items with {settings:?}");
     }

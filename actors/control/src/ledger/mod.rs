@@ -64,7 +64,7 @@ use self::{
 };
 pub use self::{
     enrollment::redeem::{RefusedRedemptions, check_client_name, read_redemption},
-    fleet::{RESTORE_PATH_BYTES_MAX, StoredOrder, StoredReport, check_report, runs::StoredRun},
+    fleet::{RESTORE_PATH_BYTES_MAX, StoredOrder, StoredReport, check_new_report, runs::StoredRun},
     index::{
         attest::AttestationWork,
         known_damage::KnownDamage,

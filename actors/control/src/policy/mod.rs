@@ -210,7 +210,7 @@ impl PolicyLayers {
 
 /// The operating system in a client's last report.
 pub fn reported_system(client: &ClientStatus) -> Option<System> {
-    client.health()?.report?.1.system()
+    client.health.as_ref()?.report.as_ref()?.1.system()
 }
 
 impl RecordSet {

@@ -4,7 +4,7 @@
 
 use protocol::{
     time::UnixMillis,
-    wire::{FleetReport, Health, MachineReport},
+    wire::{FleetReport, MachineReport},
 };
 
 use super::recovery_for_scripts;
@@ -34,7 +34,7 @@ fn machine_row(machine: &MachineReport) -> [String; 17] {
         machine.backups.to_string(),
         number_cell(machine.missed),
         time_cell(health.and_then(|health| health.newest)),
-        time_cell(health.and_then(Health::newest_copied).flatten()),
+        time_cell(health.and_then(|health| health.newest_copied).flatten()),
         time_cell(machine.check.as_ref().map(|check| check.at)),
         quoted_cell(scope.map_or("", |scope| &scope.location)),
         number_cell(scope.map(|scope| scope.bytes_read)),
@@ -43,7 +43,7 @@ fn machine_row(machine: &MachineReport) -> [String; 17] {
         machine.bytes.to_string(),
         machine.bytes_added.to_string(),
         quoted_cell(&kinds.join(" ")),
-        time_cell(machine.complete_from()),
+        time_cell(machine.complete_from),
     ]
 }
 

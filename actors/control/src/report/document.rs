@@ -9,7 +9,7 @@ use protocol::{
         audit::{Act, AuditEntry},
     },
     time::UnixMillis,
-    wire::{FleetReport, MachineReport, ReportPeriod},
+    wire::{FleetReport, ReportPeriod},
 };
 
 use super::tables::{ReportTable, TableBuilder, size};
@@ -189,7 +189,7 @@ impl ReportDocument {
              state at {}.",
             tables.format_time(report.at)
         );
-        if let Some(complete_from) = report.machines.items.iter().filter_map(MachineReport::complete_from).max() {
+        if let Some(complete_from) = report.machines.items.iter().filter_map(|machine| machine.complete_from).max() {
             let complete_from = tables.format_time(complete_from);
             period += &format!(", incomplete before {complete_from}");
             footnote += &format!(

@@ -7,7 +7,6 @@
 mod csv;
 mod document;
 mod html;
-mod jobs;
 mod missed;
 mod tables;
 #[cfg(test)]
@@ -20,14 +19,13 @@ use protocol::{
     limits,
     replicated::{Custody, Enrollment, IssueKind},
     time::UnixMillis,
-    wire::{Health, MachineReport, Page, ReportPeriod},
+    wire::{Health, JobFigures, MachineReport, Page, ReportPeriod},
 };
 
 use self::missed::ScheduleHistory;
 pub use self::{
     csv::csv,
     document::{AdminChange, ReportDocument, ReportFigure, ReportTotals},
-    jobs::JobFigures,
     tables::{ReportCell, ReportColumn, ReportTable},
 };
 pub use crate::health::verdict::Tone;
@@ -100,20 +98,25 @@ impl<'a> ReportCollector<'a> {
             return None;
         }
 
-        let mut report = MachineReport {
+        let missed = jobs.iter().filter_map(|job| job.missed).reduce(u64::saturating_add);
+        jobs.sort_by_key(|job| !job.name.is_main());
+        if jobs.iter().all(|job| job.name.is_main()) {
+            jobs.clear();
+        }
+        Some(MachineReport {
             client: *client,
             name: self.records.client_name(enrollment).to_owned(),
             backups: count,
-            missed: jobs.iter().filter_map(|job| job.missed).reduce(u64::saturating_add),
+            missed,
             bytes: totals.bytes,
             bytes_added,
             custody: ledger.custody(client),
             check: ledger.last_passed_check(client),
             health,
+            complete_from: complete_from.filter(|from| *from > self.period.from),
+            jobs,
             more: Default::default(),
-        };
-        JobFigures::attach(jobs, &mut report);
-        Some(report.with_complete_from(complete_from.filter(|from| *from > self.period.from)))
+        })
     }
 
     /// The figures of each job that a machine has had in the period. `backups` are those of all jobs.
@@ -159,7 +162,7 @@ pub fn storage_growth(
 
 /// Names the means by which a client's backups can be decrypted without the machine.
 pub fn recovery_label(custody: Option<Custody>, health: Option<&Health>) -> &'static str {
-    recovery_words(custody, health, health.is_some_and(crate::escrow::has_recovery_key))
+    recovery_words(custody, health, health.is_some_and(|health| health.has_recovery_key))
 }
 
 /// Like `recovery_label`, but in the released words that scripts match, in which a recovery key counts as escrow.

@@ -6,11 +6,10 @@ use jiff::tz::TimeZone;
 use protocol::{
     replicated::PassedCheck,
     time::UnixMillis,
-    wire::{FleetReport, Health, MachineReport, StorageHealth, StorageReport},
+    wire::{FleetReport, Health, JobFigures, MachineReport, StorageHealth, StorageReport},
 };
 
 use super::{
-    JobFigures,
     document::{AdminChange, open_issues},
     recovery_label,
 };
@@ -202,7 +201,7 @@ impl TableBuilder<'_> {
             self.time_cell_or(verdict.last_good.time(), verdict.last_good.placeholder(absent)),
         ];
         if has_copies {
-            cells.push(self.time_cell_or(health.and_then(Health::newest_copied).flatten(), absent));
+            cells.push(self.time_cell_or(health.and_then(|health| health.newest_copied).flatten(), absent));
         }
         cells.extend([
             ReportCell::new(machine.check.as_ref().map_or_else(|| "never".into(), |check| self.describe_check(check))),
@@ -218,11 +217,11 @@ impl TableBuilder<'_> {
         let mut rows = Vec::new();
         for machine in &self.report.machines.items {
             let current = machine.health.as_ref().map(Health::jobs).unwrap_or_default();
-            for job in JobFigures::of(machine) {
+            for job in &machine.jobs {
                 let verdict = current.iter().find(|health| health.name == job.name).map(MachineVerdict::of_job);
                 let is_fine =
                     job.missed.unwrap_or(0) == 0 && !verdict.as_ref().is_some_and(MachineVerdict::needs_attention);
-                rows.push(((is_fine, &machine.name), self.job_row(machine, &job, verdict)));
+                rows.push(((is_fine, &machine.name), self.job_row(machine, job, verdict)));
             }
         }
         rows.sort_by_key(|(order, _)| *order);
@@ -316,9 +315,9 @@ impl TableBuilder<'_> {
     fn locks(&self) -> ReportTable {
         let mut rows = Vec::new();
         for StorageReport { health, .. } in &self.report.storages {
-            for (name, status) in health.locks() {
+            for (name, status) in &health.locks {
                 rows.push(vec![
-                    ReportCell::new(&name),
+                    ReportCell::new(name),
                     ReportCell::new(&health.name),
                     self.time_cell_or(status.until, "not locked"),
                 ]);

@@ -123,8 +123,7 @@ fn frequent_job_hides_no_miss_of_another() {
     }
 
     let machine = world.machines(WEEK).remove(0);
-    let figures: Vec<_> =
-        JobFigures::of(&machine).into_iter().map(|it| (it.name.to_string(), it.backups, it.missed)).collect();
+    let figures: Vec<_> = machine.jobs.iter().map(|it| (it.name.to_string(), it.backups, it.missed)).collect();
     assert_eq!(figures, [("main".into(), 4, Some(3)), ("db".into(), 168, Some(0)), ("usb".into(), 0, None)]);
     assert_eq!((machine.backups, machine.missed), (172, Some(3)));
 }
@@ -300,6 +299,8 @@ fn machine(name: &str, issues: Vec<HealthIssue>) -> MachineReport {
         custody: None,
         check: Some(PassedCheck { at: WEEK.from, scope: Some(scope) }),
         health: Some(Health { newest: Some(WEEK.from), tags: vec![name.into()], issues, ..Health::default() }),
+        complete_from: None,
+        jobs: Vec::new(),
         more: Default::default(),
     }
 }

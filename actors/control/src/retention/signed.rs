@@ -21,7 +21,7 @@ pub struct SignedFacts {
 impl SignedFacts {
     /// The facts of a verified commit.
     pub fn of(commit: &CommitBody) -> Self {
-        Self { taken_at: commit.taken_at(), requests_pin: commit.requests_pin(), torn_paths: commit.torn_paths() }
+        Self { taken_at: commit.taken_at(), requests_pin: commit.requests_pin, torn_paths: commit.torn_paths.clone() }
     }
 
     /// The facts of an ordinary backup.

@@ -17,7 +17,7 @@ pub struct JobNames(BTreeMap<JobId, JobName>);
 impl JobNames {
     /// The jobs that the client's policy has now.
     pub fn of_client(client: &ClientStatus) -> Self {
-        let jobs = client.health().map(|health| health.jobs()).unwrap_or_default();
+        let jobs = client.health.as_ref().map(|health| health.jobs()).unwrap_or_default();
         jobs.into_iter().map(|job| job.name).collect()
     }
 

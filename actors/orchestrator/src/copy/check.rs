@@ -72,7 +72,7 @@ impl LocationTask {
 
     /// Whether an object was found corrupt in the copy since its last check.
     pub(super) fn has_unchecked_damage(&self) -> Result<bool, Failure> {
-        Ok(self.location_state()?.damage().is_some_and(|damage| !damage.unchecked.is_empty()))
+        Ok(self.location_state()?.damage.is_some_and(|damage| !damage.unchecked.is_empty()))
     }
 
     /// The number of missing and corrupt objects, if the copy is incomplete because of them. `before` is the copy's
@@ -87,7 +87,11 @@ impl LocationTask {
             !damage.snapshots.is_empty()
         };
         let counted_before = before.round.map_or(0, |round| round.damaged);
-        if is_incomplete { count_harmful(damage, &before.damage().unwrap_or_default(), counted_before) } else { 0 }
+        if is_incomplete {
+            count_harmful(damage, &before.damage.clone().unwrap_or_default(), counted_before)
+        } else {
+            0
+        }
     }
 
     /// Compares the primary's index with its listing, and waits for attestation. The primary would have sent what the

@@ -228,7 +228,7 @@ impl LocationTask {
             return self.mark_suspect(&[object], false).await;
         }
         let slot = location.location.slot;
-        let recorded = self.context.log.ledger().read().location_state(&self.repository(), slot).damage();
+        let recorded = self.context.log.ledger().read().location_state(&self.repository(), slot).damage;
         // Otherwise each read of an object that the list has no space for would cause another check.
         let is_full = |damage: &CopyDamage| {
             damage.objects.iter().filter(|object| !object.is_missing).count() >= limits::COPY_DAMAGED_OBJECTS_MAX

@@ -267,7 +267,7 @@ impl LocationTask {
         copy: &LocationListing,
     ) -> Result<LocationListing, Failure> {
         let suspects = self.suspect_epochs();
-        let damage = self.location_state()?.damage().unwrap_or_default();
+        let damage = self.location_state()?.damage.unwrap_or_default();
         let objects = damage.keys().filter(|key| !suspects.contains_key(key)).map(CopiedObject::from);
         Ok(objects
             .filter(|object| copy.contains(object))
@@ -330,7 +330,7 @@ impl LocationTask {
         let state = LocationState { round: self.last_round()?, ..self.location_state()? };
         let copied = CopiedLeases::of(&self.context.log.ledger().read(), &self.repository(), &state);
         let never_sent: LocationListing =
-            state.damage().unwrap_or_default().keys().map(|key| (key.into(), 0)).collect();
+            state.damage.clone().unwrap_or_default().keys().map(|key| (key.into(), 0)).collect();
         let was_lost = |object: CopiedObject| copied.contains(object.name.lease) && !never_sent.contains(&object);
         let direction = (&self.primary, &self.target);
         let TransferStages { data, commits } = TransferStages::of(objects, &start.required);

@@ -76,7 +76,7 @@ impl LocationTask {
         let Some(round) = state.round else { return Ok(()) };
         let mut updated = CopyRound { stored: stored.unwrap_or(round.stored), ..round };
         let has_corrupt_objects =
-            state.damage().is_some_and(|damage| damage.objects.iter().any(|object| !object.is_missing));
+            state.damage.as_ref().is_some_and(|damage| damage.objects.iter().any(|object| !object.is_missing));
         if hints.lacks_data || round.damaged > 0 || has_corrupt_objects || self.has_unchecked_damage()? {
             updated.damaged = self.check_damage(round.began, hints).await?;
         }

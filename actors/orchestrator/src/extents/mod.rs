@@ -69,9 +69,9 @@ struct JudgedSnapshot {
 fn tree_of(commit: &CommitBody) -> MeasuredTree {
     MeasuredTree {
         roots: commit.nodes.clone(),
-        files: commit.file_counts(),
-        counts_across_rotations: commit.counts_across_rotations(),
-        excluded: commit.excluded(),
+        files: commit.file_counts,
+        counts_across_rotations: commit.counts_across_rotations,
+        excluded: commit.excluded.clone(),
         erasure: None,
     }
 }
@@ -89,7 +89,7 @@ impl StoredTrees<'_> {
         let Some(commit) = commit else { return Ok(None) };
         let mut tree = tree_of(&commit);
         tree.roots = replaced_roots.unwrap_or(tree.roots);
-        Ok(Some((tree, commit.coverage())))
+        Ok(Some((tree, commit.coverage.clone())))
     }
 
     /// The size of a replacement with these roots. That reads its whole tree, so the ledger keeps the result.

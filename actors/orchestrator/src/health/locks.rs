@@ -48,7 +48,7 @@ pub fn add_status(context: &Context, storages: &mut [StorageCopies]) {
         };
         let mut all = std::iter::once(&mut storage.primary).chain(&mut storage.copies);
         if let Some(listed_location) = all.find(|listed| listed.slot == location.slot) {
-            listed_location.state.set_locks(&status);
+            listed_location.state.locks = Some(status);
         }
     }
 }
@@ -63,7 +63,7 @@ pub(super) fn add_health(context: &Context, storages: &mut [StorageHealth], now:
         let findings = store.lock_findings.read().clone();
         let name = &location.storage.name;
         if let Some(status) = findings.status {
-            storage.add_locks(name, status);
+            storage.locks.insert(name.to_owned(), status);
         }
         let about = if is_primary { storage.name.clone() } else { format!("{}/{name}", storage.name) };
         storage.issues.extend(locks::issue(&location, &findings, now).map(|issue| (about, issue)));

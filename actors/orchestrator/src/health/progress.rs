@@ -73,9 +73,9 @@ pub(super) fn running_backups(context: &Context) -> BTreeMap<ClientId, RunningBa
 /// Adds the speed of a client's backup and the progress of its restore to its health.
 pub fn add_to_health(health: Health, context: &Context, client: &ClientId) -> Health {
     let rate = context.health.running_backups.read().get(client).and_then(|entry| entry.value.bytes_per_sec);
-    let rate = if health.running().is_some() { rate } else { None };
+    let backup_rate = if health.running.is_some() { rate } else { None };
     let restoring = context.health.running_restores.read().get(client).and_then(|entry| entry.value);
-    health.with_progress(rate, restoring)
+    Health { backup_rate, restoring, ..health }
 }
 
 /// Whether a client says that its backup waits for space.

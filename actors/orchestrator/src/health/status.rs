@@ -287,12 +287,14 @@ pub fn node_status(context: &Context) -> wire::NodeStatus {
             .map(|((repository, domain), _)| ledger.unresolved_suspects(repository, domain))
             .sum(),
         voters: log.voters,
+        health_issues: own_issues,
+        records_backed_up: Some(*context.records_backed_up.read()),
+        storages: None,
+        has_alert_target: Some(records.has_alert_target()),
+        acknowledging_voters: Some(quorum.acknowledging.clone()),
+        target_ids: None,
         more: Default::default(),
     }
-    .with_acknowledging_voters(&quorum.acknowledging)
     .with_storages(storages)
-    .with_alert_target(records.has_alert_target())
     .with_target_ids(&target_ids)
-    .with_health_issues(&own_issues)
-    .with_records_backed_up(*context.records_backed_up.read())
 }

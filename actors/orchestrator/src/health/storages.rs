@@ -326,7 +326,12 @@ pub(super) fn with_redundancy(context: &Context, storages: Vec<StorageHealth>) -
             }
             answering.push(copy.storage.name);
         }
-        described.push(health.with_redundancy(is_built_in, &standbys).with_answering_copies(&answering));
+        described.push(StorageHealth {
+            is_built_in: Some(is_built_in),
+            standby_copies: Some(standbys),
+            answering_copies: Some(answering),
+            ..health
+        });
     }
     described
 }

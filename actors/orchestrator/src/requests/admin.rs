@@ -116,17 +116,14 @@ pub async fn list_clients(
         if let Some(health) = health {
             let health = health::progress::add_to_health(health, context, &enrollment.client);
             let health = if calling_machine.is_some() { without_texts(health) } else { health };
-            status.more.set(wire::ClientStatus::HEALTH, &health);
+            status.health = Some(health);
         }
-        status.more.set(wire::ClientStatus::ACTIVITY, &activity);
-        let shares = ledger.open_shares(&enrollment.client, now);
-        if !shares.is_empty() && !status.revoked {
-            status.more.set(wire::ClientStatus::SHARES, &shares);
+        status.activity = Some(activity);
+        if !status.revoked {
+            status.shares = ledger.open_shares(&enrollment.client, now);
         }
-        status.set_passed_checks(&ledger.passed_checks(&enrollment.client));
-        if calling_machine.is_some() && has_returned_backups(&records, &ledger, &status) {
-            status.set_returned_backups();
-        }
+        status.kept_checks = Some(ledger.passed_checks(&enrollment.client));
+        status.has_returned_backups = calling_machine.is_some() && has_returned_backups(&records, &ledger, &status);
         status
     };
     let only_visible_client = calling_machine.or(caller.owned_client());
@@ -141,8 +138,9 @@ pub async fn list_clients(
 
 fn has_returned_backups(records: &RecordSet, ledger: &Ledger, status: &wire::ClientStatus) -> bool {
     let storages = copies::location_statuses(records, ledger);
-    let mut all = storages.iter().flat_map(|storage| &storage.copies).filter_map(|copy| copy.state.returned_backups());
-    all.any(|backups| copies::returned::may_be_newest_of(&backups, &status.enrollment.name, status.newest))
+    let mut all =
+        storages.iter().flat_map(|storage| &storage.copies).filter_map(|copy| copy.state.returned_backups.as_ref());
+    all.any(|backups| copies::returned::may_be_newest_of(backups, &status.enrollment.name, status.newest))
 }
 
 pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<wire::Page<wire::TokenStatus>, Failure> {

@@ -70,7 +70,7 @@ pub async fn commit(
         let shutting_down = |_| Failure::retry("this orchestrator is shutting down");
         let _permit = read_limits.permits.acquire().await.map_err(shutting_down)?;
         let bytes = with_retries(|| store.get(&path, limits::COMMIT_BYTES_MAX)).await?;
-        VerifiedCommit::of(&bytes, &[commit_key])?
+        VerifiedCommit::of_new(&bytes, &[commit_key])?
     };
     let expected = check::ExpectedCommit { client: &client, repository: &call.repository, claimed: &call.commit };
     check::check_matches(expected, &read)?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use control::{
     Ledger, RecordSet,
-    ledger::{StoredOrder, check_report},
+    ledger::{StoredOrder, check_new_report},
     orders::{self, OrderParticipation},
 };
 use env::notifier::Notice;
@@ -64,7 +64,7 @@ pub async fn record_runs(
     call: wire::RecordRuns,
 ) -> Result<(), Failure> {
     let client = caller.client()?;
-    check_report(&call.report)?;
+    check_new_report(&call.report)?;
     await_cluster_version(context, cluster_version::FLEET).await?;
     let same_report_at = context
         .log

@@ -402,27 +402,20 @@ pub fn client_status(
     connected: bool,
 ) -> wire::ClientStatus {
     let client = &enrollment.client;
-    let mut status = wire::ClientStatus {
-        enrollment: Enrollment { name: records.client_name(enrollment).into(), ..enrollment.clone() },
-        revoked: records.are_keys_revoked(client, enrollment.certificate_number),
+    let revoked = records.are_keys_revoked(client, enrollment.certificate_number);
+    let escrow_boxes = ledger.key_ring(client).into_iter().flat_map(|ring| &ring.escrow);
+    wire::ClientStatus {
+        revoked,
         connected,
         snapshots: summaries.totals(ledger, client).snapshots,
         newest: ledger.last_taken_at(client),
         lease: ledger.open_leases_of(client).next().map(|lease| lease.id),
         machines: ledger.active_clones(client),
-        more: Default::default(),
-    };
-    if let Some(custody) = ledger.custody(client) {
-        status.more.set(wire::ClientStatus::CUSTODY, &custody);
+        custody: ledger.custody(client),
+        is_recoverable: revoked && !records.is_client_revoked(client),
+        escrow_algorithms: escrow_boxes.map(|sealed| sealed.algorithm).collect(),
+        ..wire::ClientStatus::new(Enrollment { name: records.client_name(enrollment).into(), ..enrollment.clone() })
     }
-    if let Some(ring) = ledger.key_ring(client).filter(|ring| !ring.escrow.is_empty()) {
-        let algorithms: Vec<u32> = ring.escrow.iter().map(|sealed| sealed.algorithm).collect();
-        status.more.set(wire::ClientStatus::ESCROW_ALGORITHMS, &algorithms);
-    }
-    if status.revoked && !records.is_client_revoked(client) {
-        status.more.set(wire::ClientStatus::RECOVERABLE, &());
-    }
-    status
 }
 
 /// An authorized call and its caller's role.

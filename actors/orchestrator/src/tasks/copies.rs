@@ -185,7 +185,7 @@ fn due_work(task: &LocationTask, state: &LocationState, memory: &LocationMemory)
     let began = state.round.map(|round| round.began);
     let has_changed = last_commit >= began;
     let last = memory.last_round.as_ref();
-    let has_unchecked_damage = state.damage().is_some_and(|damage| !damage.unchecked.is_empty());
+    let has_unchecked_damage = state.damage.as_ref().is_some_and(|damage| !damage.unchecked.is_empty());
     let facts = CopyScheduleInputs {
         now: task.context.now(),
         is_primary: task.target.is_primary,

@@ -86,7 +86,16 @@ async fn check_cluster(context: &Context) {
     for (node, answer) in &mut nodes {
         // Releases up to 0.2.0 refuse these calls from a peer. The refusal shows that the peer takes part.
         if answer.as_ref().is_err_and(|failure| failure.code == Code::Denied) {
-            *answer = Ok(wire::NodeStatus { node: node.id(), more: Default::default(), ..own.clone() });
+            *answer = Ok(wire::NodeStatus {
+                node: node.id(),
+                health_issues: Vec::new(),
+                records_backed_up: None,
+                storages: None,
+                has_alert_target: None,
+                acknowledging_voters: None,
+                target_ids: None,
+                ..own.clone()
+            });
         }
     }
     let view = ClusterView::new(&record, keyset, &nodes, own.voters.iter().copied().collect());

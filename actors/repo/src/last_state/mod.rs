@@ -276,14 +276,14 @@ struct SeriesScope {
 impl SeriesScope {
     fn of(newest: &Snapshot) -> Self {
         let lost = omitting_problems(newest).map(|problem| PathBuf::from(&problem.path));
-        let missing = newest.commit.coverage().emptied.into_iter().collect();
+        let missing = newest.commit.coverage.emptied.clone().into_iter().collect();
         Self { region: PathRegion::of(sources(newest).chain(lost)), missing_source_digests: missing }
     }
 
     /// Adds the paths that went missing between two snapshots. A manifest does not list a policy's missing source.
     fn add_missing_sources(&mut self, older: &Snapshot, successor: &Snapshot) {
         // `emptied` has the digests of the sources that a backup found missing, unreadable or newly empty.
-        let missing_before = older.commit.coverage().emptied;
+        let missing_before = older.commit.coverage.emptied.clone();
         let missing_count = self.missing_source_digests.len();
         self.missing_source_digests.retain(|digest| missing_before.contains(digest));
         // `older` still had a source that is missing now, so the paths that only it lists are still wanted.

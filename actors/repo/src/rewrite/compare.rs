@@ -68,11 +68,11 @@ fn has_expected_metadata(original: &Snapshot, removal: &SnapshotRemoval, candida
     let commit = &candidate.commit;
     // A rewrite is committed as a complete import, so it holds no chunks of a partly read file.
     expected == candidate.manifest
-        && commit.original_time().is_some()
+        && commit.original_time.is_some()
         && commit.complete
         && commit.held.is_empty()
         && commit.series == original.commit.series
-        && commit.coverage() == original.commit.coverage()
+        && commit.coverage == original.commit.coverage
 }
 
 /// Returns the entries of two versions of a directory for comparison. `None` if either is not a directory, or if their

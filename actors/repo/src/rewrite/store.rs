@@ -184,7 +184,7 @@ fn commit_body(
     let (manifest, nodes) = ChunkEncryptor::new(keys.domain.codec)?.encrypt_manifest(keys, &lease.id, &manifest);
 
     let WrappedRing { key_certificate, ring, .. } = keys.wrapped_ring()?.clone();
-    let body = CommitBody {
+    Ok(CommitBody {
         repository: keys.repository,
         domain: keys.domain.id,
         client: keys.client,
@@ -202,11 +202,14 @@ fn commit_body(
         ring,
         own: keys.secrets.own.number,
         manifest: Blob(manifest),
+        original_time: Some(replacement.taken_at),
+        coverage: replacement.original.coverage.clone(),
+        file_counts: None,
+        counts_across_rotations: false,
+        excluded: None,
+        requests_pin: replacement.original.requests_pin,
+        stored_key: keys.stored_key.clone(),
+        torn_paths: Default::default(),
         more: Extensions::default(),
-    };
-    Ok(body
-        .with_coverage(&replacement.original.coverage())
-        .with_stored_key(keys.stored_key.as_ref())
-        .with_pin_request(replacement.original.requests_pin())
-        .with_imported(Some(replacement.taken_at)))
+    })
 }

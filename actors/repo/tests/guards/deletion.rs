@@ -166,7 +166,7 @@ async fn each_sign_of_unrecorded_omissions_refuses_the_snapshot() {
         (|snapshot| snapshot.manifest.excludes.push("*.tmp".into()), Some("does not record")),
         (|snapshot| snapshot.manifest.stats.excluded = 1, Some("does not record")),
         (|snapshot| snapshot.manifest.stats.problems = 1, Some("does not record")),
-        (|snapshot| snapshot.commit = snapshot.commit.clone().with_imported(Some(UnixMillis(1))), Some("imported")),
+        (|snapshot| snapshot.commit.original_time = Some(UnixMillis(1)), Some("imported")),
     ];
     for (number, (edit, words)) in cases.into_iter().enumerate() {
         let mut world = backed_up(&["kept", "removed"]).await;

@@ -43,16 +43,8 @@ async fn check_rejects_each_difference_in_the_commit_or_the_manifest() {
     let edits: [fn(&mut Snapshot); 9] = [
         |snapshot| snapshot.commit.complete = false,
         |snapshot| snapshot.commit.held.push(ChunkId([1; 32])),
-        |snapshot| {
-            let coverage = snapshot.commit.coverage();
-            snapshot.commit.more = Default::default();
-            snapshot.commit = snapshot.commit.clone().with_coverage(&coverage);
-        },
-        |snapshot| {
-            let mut coverage = snapshot.commit.coverage();
-            coverage.emptied.push(7);
-            snapshot.commit = snapshot.commit.clone().with_coverage(&coverage);
-        },
+        |snapshot| snapshot.commit.original_time = None,
+        |snapshot| snapshot.commit.coverage.emptied.push(7),
         |snapshot| snapshot.manifest.tags.clear(),
         |snapshot| snapshot.manifest.paths.clear(),
         |snapshot| snapshot.manifest.stats.files += 1,
@@ -116,15 +108,15 @@ async fn replacement_keeps_what_retention_reads_from_its_original() {
     let mut world = world_with(&FILES);
     world.backup(&["/src"]).await;
     let mut original = show(&world, 0).await;
-    let mut coverage = original.commit.coverage();
-    coverage.emptied.push(7);
-    original.commit = original.commit.with_coverage(&coverage).with_pin_request(true);
-    original.commit = original.commit.with_imported(Some(UnixMillis(1)));
+    original.commit.coverage.emptied.push(7);
+    let coverage = original.commit.coverage.clone();
+    original.commit.requests_pin = true;
+    original.commit.original_time = Some(UnixMillis(1));
 
     let replacement = replace(&mut world, original, &REMOVED).await;
-    assert_eq!(replacement.commit.coverage(), coverage);
+    assert_eq!(replacement.commit.coverage, coverage);
     assert_eq!(replacement.commit.taken_at(), UnixMillis(START_MS - 5));
-    assert!(replacement.commit.requests_pin());
+    assert!(replacement.commit.requests_pin);
     assert!(replacement.is_foreign(), "a rewrite must not turn an import into a backup of this machine");
 }
 

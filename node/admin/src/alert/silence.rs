@@ -125,7 +125,7 @@ pub async fn end(args: AlertUnsilenceArgs, output: CommandOutput) -> Result<(), 
     let name = &client.enrollment.name;
     let report =
         SilenceReport { client: client.enrollment.client.to_string(), name: name.clone(), silenced_until_ms: None };
-    output.result_with_advice(report, || match client.health().and_then(|health| health.silence()) {
+    output.result_with_advice(report, || match client.health.as_ref().and_then(|health| health.silence.as_ref()) {
         Some(_) => format!("Alerts about {name:?} are sent again."),
         None => format!("Alerts about {name:?} were not silenced."),
     });

@@ -62,7 +62,7 @@ impl ForgetPlan {
         status: ClientStatus,
         request: &ForgetRequest<'_>,
     ) -> Result<Self, CliError> {
-        let health = status.health().unwrap_or_default();
+        let health = status.health.clone().unwrap_or_default();
         let jobs: Vec<JobName> = health.jobs().into_iter().map(|job| job.name).collect();
         let names = jobs.iter().chain(request.job).cloned().collect();
         let client = status.enrollment;

@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn only_machines_that_were_permanently_revoked_long_enough_ago_are_due() {
         let mut recoverable = revoked_client(41, "recoverable");
-        recoverable.more.set(ClientStatus::RECOVERABLE, &());
+        recoverable.is_recoverable = true;
         let clients = [
             revoked_client(0, "unknown"),
             revoked_client(29, "recent"),

@@ -118,7 +118,7 @@ fn client_row(client: &ClientStatus, now: UnixMillis) -> Vec<String> {
         next,
         summary::state_word(client).into(),
         human::count(client.snapshots),
-        custody::recovery_label(client.custody(), client.health().as_ref()).into(),
+        custody::recovery_label(client.custody, client.health.as_ref()).into(),
         summary::effective_tags(client).join(","),
     ]
 }

@@ -30,8 +30,8 @@ pub async fn end(home: &HomeArgs, client: &str, share: &str, output: CommandOutp
         session.operator.require_share_control().await?;
         let client = clients::find(session, client).await?;
         let list_command = format!("nuthatch client show {}", client.enrollment.client.short());
-        let shares = client.shares();
-        let ended = *choose::choose(&shares, share, "share", &list_command, |_| "", |(guest, _)| guest.to_string())?;
+        let shares = &client.shares;
+        let ended = *choose::choose(shares, share, "share", &list_command, |_| "", |(guest, _)| guest.to_string())?;
         session.operator.end_share(client.enrollment.client, ended.0).await?;
         Ok((client.enrollment.name, ended))
     })

@@ -125,11 +125,11 @@ pub(super) async fn run(args: ClientShowArgs, output: CommandOutput) -> Result<(
         key: client.enrollment.keys.tls.to_string(),
         token: client.enrollment.token.to_string(),
         domain_name: domain.as_deref(),
-        route: client.health().and_then(|health| health.report).map(|(_, report)| report.route().into()),
+        route: client.health.as_ref().and_then(|health| health.report.as_ref()).map(|(_, report)| report.route.into()),
         snapshot_list: snapshots.iter().map(|record| ClientSnapshotJson::new(record, &damaged, &names)).collect(),
     };
     output.result_with_advice(report, || {
-        let health = client.health().unwrap_or_default();
+        let health = client.health.clone().unwrap_or_default();
         let jobs = jobs::table_of_health(&health, now);
         let details = details_table(&client, domain.as_deref(), now, args.verbose);
         format!("{details}{jobs}\n{}", snapshot_table(&snapshots, &damaged, &names))
@@ -138,7 +138,7 @@ pub(super) async fn run(args: ClientShowArgs, output: CommandOutput) -> Result<(
 }
 
 fn details_table(client: &ClientStatus, domain: Option<&str>, now: UnixMillis, is_verbose: bool) -> String {
-    let health = client.health().unwrap_or_default();
+    let health = client.health.clone().unwrap_or_default();
     let mut rows = DetailRows::default();
     rows.add("name", &client.enrollment.name);
     rows.add("client", client.enrollment.client.to_string());
@@ -196,7 +196,7 @@ impl DetailRows {
                 "last report",
                 format!("{}: {}, policy revision {}", human::time(*at), report.agent, report.policy),
             );
-            self.add("route", report.route().to_string());
+            self.add("route", report.route.to_string());
         }
         self.add("state", summary::state_word(client));
 
@@ -213,9 +213,9 @@ impl DetailRows {
         self.add("tags", summary::effective_tags(client).join(", "));
         self.add("enrolled", format!("{} with token {}", human::time(enrollment.at), enrollment.token.short()));
         self.add("owner", summary::owner_word(client));
-        self.add("recovery", custody::recovery_label(client.custody(), client.health().as_ref()));
-        for (guest, expires) in client.shares() {
-            self.add("share", format!("{} until {}", guest.short(), human::time(expires)));
+        self.add("recovery", custody::recovery_label(client.custody, client.health.as_ref()));
+        for (guest, expires) in &client.shares {
+            self.add("share", format!("{} until {}", guest.short(), human::time(*expires)));
         }
         self.add("snapshots", human::count(client.snapshots));
         if let Some(former) = enrollment.former {

@@ -78,9 +78,8 @@ struct HealthIssueJson {
 impl ClientSummaryJson {
     pub(super) fn of(client: &ClientStatus) -> Self {
         let enrollment = &client.enrollment;
-        let custody = client.custody().unwrap_or_default();
-        let health = client.health();
-        let health = health.as_ref();
+        let custody = client.custody.unwrap_or_default();
+        let health = client.health.as_ref();
         let verdict = MachineVerdict::of_client(client);
         let report = health.and_then(|health| health.report.as_ref());
         let reported_at = report.map(|(at, _)| *at);
@@ -117,13 +116,13 @@ impl ClientSummaryJson {
             policy: report.map(|report| report.policy),
             agent: report.map(|report| report.agent.clone()),
             system: report.and_then(|report| report.system()).map(|system| system.name().to_lowercase()),
-            silenced_until_ms: health.and_then(Health::silence).map(|silence| silence.until.0),
-            newest_copied_ms: health.and_then(Health::newest_copied).flatten().map(|at| at.0),
+            silenced_until_ms: health.and_then(|health| health.silence.as_ref()).map(|silence| silence.until.0),
+            newest_copied_ms: health.and_then(|health| health.newest_copied).flatten().map(|at| at.0),
             passed_checks: client.passed_checks().iter().map(CheckJson::from).collect(),
             running: health.and_then(running_backup),
-            restoring: health.and_then(Health::restoring).map(RestoringJson::from),
+            restoring: health.and_then(|health| health.restoring).map(RestoringJson::from),
             jobs: jobs.iter().map(JobJson::from).collect(),
-            shares: client.shares().into_iter().map(ClientShareJson::from).collect(),
+            shares: client.shares.iter().copied().map(ClientShareJson::from).collect(),
         }
     }
 }
@@ -146,7 +145,7 @@ impl HealthIssueJson {
 }
 
 fn running_backup(health: &Health) -> Option<RunningJson> {
-    Some(RunningJson::new(health.running()?, health.backup_rate()))
+    Some(RunningJson::new(health.running?, health.backup_rate))
 }
 
 /// `present` if the newest snapshot was attested, and otherwise `stored`.
@@ -156,11 +155,11 @@ fn attestation_word(health: &Health) -> Option<&'static str> {
 
 /// The cells for the client's health, its newest snapshot and its next backup.
 pub(super) fn health_cells(client: &ClientStatus, now: UnixMillis) -> [String; 3] {
-    let Some(health) = client.health() else {
+    let Some(health) = &client.health else {
         return ["-".into(), client.newest.map_or_else(|| "-".into(), human::time), "-".into()];
     };
     let newest = health.newest.map_or_else(|| "-".into(), |at| age_text(at, now));
-    let verdict = MachineVerdict::of(&health);
+    let verdict = MachineVerdict::of(health);
     let manual = if verdict.is_manual { " (manual)" } else { "" };
     let silenced = if verdict.is_silenced { ", silenced" } else { "" };
     let jobs = match &jobs::names_in_state(&health.jobs(), verdict.name())[..] {
@@ -174,7 +173,7 @@ pub(super) fn health_cells(client: &ClientStatus, now: UnixMillis) -> [String; 3
 
 /// The age of the client's newest snapshot in a copy. None if the cluster has no copy.
 pub(super) fn copied_cell(client: &ClientStatus, now: UnixMillis) -> Option<String> {
-    Some(client.health()?.newest_copied()?.map_or_else(|| "none".into(), |at| age_text(at, now)))
+    Some(client.health.as_ref()?.newest_copied?.map_or_else(|| "none".into(), |at| age_text(at, now)))
 }
 
 fn age_text(at: UnixMillis, now: UnixMillis) -> String {
@@ -183,7 +182,7 @@ fn age_text(at: UnixMillis, now: UnixMillis) -> String {
 
 /// The client's tags, including the changes that its own policy makes.
 pub fn effective_tags(client: &ClientStatus) -> Vec<String> {
-    client.health().map_or_else(|| client.enrollment.tags.clone(), |health| health.tags)
+    client.health.as_ref().map_or_else(|| client.enrollment.tags.clone(), |health| health.tags.clone())
 }
 
 /// The name of the operating system that the client has reported.
@@ -210,7 +209,7 @@ pub fn state_word(client: &ClientStatus) -> &'static str {
 
 /// The owner of the machine, as lists show it.
 pub fn owner_word(client: &ClientStatus) -> &'static str {
-    match client.custody().unwrap_or_default().ownership {
+    match client.custody.unwrap_or_default().ownership {
         Ownership::Personal => "personal",
         Ownership::Company => "company",
     }

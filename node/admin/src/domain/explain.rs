@@ -1,6 +1,5 @@
 //! The `domain explain` command: who can read or infer what in a domain.
 
-use control::escrow::has_recovery_key;
 use node_host::{human, text};
 use node_session::{
     command,
@@ -107,7 +106,7 @@ pub(super) async fn run(args: DomainExplainArgs, output: CommandOutput) -> Resul
 impl<'a> DomainExplainReport<'a> {
     fn add_to_member_lists(&mut self, client: &'a ClientStatus) {
         let name = client.enrollment.name.as_str();
-        let custody = client.custody().unwrap_or_default();
+        let custody = client.custody.unwrap_or_default();
         let has_newest_secrets = custody.generation >= self.generation;
         if client.revoked {
             if has_newest_secrets {
@@ -126,30 +125,30 @@ impl<'a> DomainExplainReport<'a> {
 
     fn add_to_escrow_lists(&mut self, client: &'a ClientStatus, domain_key: Option<EscrowKey>) {
         let name = client.enrollment.name.as_str();
-        let client_key = client.custody().and_then(|custody| custody.escrow);
+        let client_key = client.custody.and_then(|custody| custody.escrow);
         match (client_key, domain_key) {
             // A machine keeps its key until it next connects, which a lost one never does.
             (Some(own), Some(current)) if own != current => self.in_earlier_escrow.push(name),
             (Some(_), _) => self.in_escrow.push(name),
             (None, _) => {}
         }
-        let is_too_old = client.health().is_some_and(|health| !has_recovery_key(&health));
+        let is_too_old = client.health.as_ref().is_some_and(|health| !health.has_recovery_key);
         if self.is_recovery_key && client_key == domain_key && is_too_old {
             self.needs_cluster.push(name);
         }
     }
 
     fn add_to_hybrid_lists(&mut self, client: &'a ClientStatus, domain_key: Option<EscrowKey>) {
-        let is_in_escrow = client.custody().is_some_and(|custody| custody.escrow.is_some());
+        let is_in_escrow = client.custody.is_some_and(|custody| custody.escrow.is_some());
         // Empty lists would pass for an all-clear, so the worst is assumed.
         let is_unknown = self.is_hybrid_use_unknown && is_in_escrow;
-        let algorithms = if is_unknown { vec![encryption::X25519] } else { client.escrow_algorithms() };
+        let algorithms = if is_unknown { vec![encryption::X25519] } else { client.escrow_algorithms.clone() };
         // Without a hybrid key, neither an upgrade nor new keys help.
         if !self.is_hybrid || client.revoked || !algorithms.contains(&encryption::X25519) {
             return;
         }
         let name = client.enrollment.name.as_str();
-        let uses_domain_key = client.custody().is_some_and(|custody| custody.escrow == domain_key);
+        let uses_domain_key = client.custody.is_some_and(|custody| custody.escrow == domain_key);
         if uses_domain_key && !algorithms.contains(&encryption::HYBRID) {
             self.without_hybrid_key.push(name);
         } else {

@@ -63,7 +63,7 @@ impl DomainRotation {
     pub(crate) async fn plan(session: &OperatorSession, domain: &Domain) -> Result<Self, CliError> {
         let now = session.env().clock.now();
         let members = session.domain_members(domain).await?;
-        let older_members = members.iter().filter(|member| member.custody().is_none()).count();
+        let older_members = members.iter().filter(|member| member.custody.is_none()).count();
         let mut usable_tokens = session.operator.tokens().await?;
         usable_tokens.retain(|token| token.domain == domain.id && tokens::uses_left(token, now) > 0);
         Ok(Self { members: members.len(), older_members, usable_tokens })

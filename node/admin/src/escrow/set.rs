@@ -145,7 +145,7 @@ async fn set_escrow_key(
     let change = EscrowKeyChange::new(session, args, &domain)?;
     let copies = retired::copy_names(session).await?;
 
-    let custodies = members.iter().filter_map(|member| member.custody());
+    let custodies = members.iter().filter_map(|member| member.custody);
     let company_machines = custodies.filter(|custody| custody.ownership == Ownership::Company).count() as u64;
     let report = EscrowSetReport {
         acted: args.change.yes,

@@ -22,7 +22,7 @@ pub(super) async fn give_order(
 ) -> Result<CommandExit, CliError> {
     let selector = SelectorNames::new(session).parse(&args.who).await?;
     let is_selected = |client: &&ClientStatus| {
-        let tags = client.health().map(|health| health.tags).unwrap_or_default();
+        let tags = client.health.as_ref().map(|health| health.tags.clone()).unwrap_or_default();
         let member = ClientAttributes { client: client.enrollment.client, domain: client.enrollment.domain, tags };
         !client.is_permanently_revoked() && member.matches(&selector)
     };
@@ -31,7 +31,7 @@ pub(super) async fn give_order(
 
     if !job.is_main() && !selected.is_empty() {
         let has_job = |client: &&ClientStatus| {
-            client.health().is_some_and(|health| health.jobs().iter().any(|own| own.name == *job))
+            client.health.as_ref().is_some_and(|health| health.jobs().iter().any(|own| own.name == *job))
         };
         if !selected.iter().any(has_job) {
             return Err(CliError::not_found(format!("no machine in {:?} has a job {job}", args.who))
@@ -51,6 +51,6 @@ pub(super) async fn give_order(
 }
 
 fn predates_jobs(client: &ClientStatus) -> bool {
-    let report = client.health().and_then(|health| health.report);
+    let report = client.health.as_ref().and_then(|health| health.report.as_ref());
     report.is_some_and(|(_, report)| is_older(Some(&report.agent), &control::policy::JOBS_SINCE))
 }

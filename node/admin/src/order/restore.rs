@@ -106,7 +106,7 @@ pub(super) async fn run(args: &OrderRestoreArgs, output: CommandOutput) -> Resul
 /// Warns that the latest snapshot may lack files if the client has a hold. The client's answer to an order cannot carry
 /// that warning.
 fn warn_of_holds(client: &ClientStatus, output: CommandOutput) {
-    let issues = client.health().into_iter().flat_map(|health| health.issues);
+    let issues = client.health.iter().flat_map(|health| &health.issues);
     for held in issues.filter(|issue| issue.kind == IssueKind::Held) {
         output.note(&format!(
             "Warning: {} To get the files back, repeat this command with a held snapshot from before the loss, as \

@@ -119,7 +119,7 @@ impl<'a> PendingAmendment<'a> {
         let records = session.operator.storages_and_domains().await?;
         // Viewers and operators may make a plan, but cannot read the targets' records. An owner, who sees no policies
         // and would get a wrong plan, is refused here.
-        let reported_targets = if is_dry { session.operator.call(wire::Status {}).await?.target_ids() } else { None };
+        let reported_targets = if is_dry { session.operator.call(wire::Status {}).await?.target_ids } else { None };
         let targets = match reported_targets {
             Some(ids) => ids,
             None => session.operator.alert_targets().await?.iter().map(|target| Target::id_of(&target.name)).collect(),

@@ -50,10 +50,10 @@ struct ClientUpgradeJson {
 impl ClientUpgradeJson {
     fn new(client: &ClientStatus, policies: &Policies) -> Self {
         let enrollment = &client.enrollment;
-        let report = client.health().and_then(|health| Some(health.report?.1));
+        let report = client.health.as_ref().and_then(|health| Some(&health.report.as_ref()?.1));
         let values = PolicyLayers::of(policies, enrollment).resolve().values();
         let wanted = values.target_version(&enrollment.client);
-        let (state, cause) = upgrade_state(report.as_ref(), wanted);
+        let (state, cause) = upgrade_state(report, wanted);
         Self {
             name: enrollment.name.clone(),
             client: enrollment.client.to_string(),
@@ -74,7 +74,8 @@ impl ClientUpgradeJson {
 /// Returns the state of a client's upgrade, and the cause if it failed.
 fn upgrade_state(report: Option<&ClientReport>, wanted: Option<&Version>) -> (&'static str, Option<Cause>) {
     let Some(wanted) = wanted else { return ("none", None) };
-    let failed = report.and_then(ClientReport::failed_upgrade).filter(|failed| failed.version == wanted.to_string());
+    let failed =
+        report.and_then(|report| report.failed_upgrade.as_ref()).filter(|failed| failed.version == wanted.to_string());
     match (report.and_then(|report| version_of(&report.agent)), failed) {
         (_, Some(failed)) => ("failed", Some(failed.cause)),
         (Some(installed), _) if installed == *wanted => ("done", None),

@@ -2,7 +2,7 @@
 
 use control::{
     health::verdict::MachineVerdict,
-    report::{AdminChange, JobFigures, ReportTotals},
+    report::{AdminChange, ReportTotals},
 };
 use node_session::render::{
     check::CheckJson,
@@ -10,7 +10,7 @@ use node_session::render::{
 };
 use protocol::{
     replicated::HealthIssue,
-    wire::{Health, MachineReport, StorageReport},
+    wire::{JobFigures, MachineReport, StorageReport},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -150,16 +150,16 @@ impl<'a> ReportMachineJson<'a> {
             last_good_ms: verdict.last_good.time().map(|at| at.0),
             backups: machine.backups,
             missed: machine.missed,
-            complete_from_ms: machine.complete_from().map(|at| at.0),
+            complete_from_ms: machine.complete_from.map(|at| at.0),
             newest_ms: health.and_then(|health| health.newest).map(|at| at.0),
-            newest_copied_ms: health.and_then(Health::newest_copied).flatten().map(|at| at.0),
+            newest_copied_ms: health.and_then(|health| health.newest_copied).flatten().map(|at| at.0),
             last_passed_check: machine.check.as_ref().map(CheckJson::from),
             has_kit: custody.kit_kept,
             has_escrow: custody.escrow.is_some(),
             bytes: machine.bytes,
             bytes_added: machine.bytes_added,
             issues: issues.map(|issue| ReportIssueJson::of(&machine.name, issue)).collect(),
-            jobs: JobFigures::of(machine).into_iter().map(ReportJobJson::from).collect(),
+            jobs: machine.jobs.iter().cloned().map(ReportJobJson::from).collect(),
         }
     }
 }

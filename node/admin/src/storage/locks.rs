@@ -59,7 +59,7 @@ pub fn describe_renewal(name: &str, trial: &LockTrial) -> Vec<String> {
 /// The state of a location's locks in a list, if it renews them.
 pub fn status_text(location: &LocationStatus, now: UnixMillis) -> Option<String> {
     location.settings.renews_locks_since()?;
-    let Some(status) = location.state.locks() else { return Some("not checked yet".into()) };
+    let Some(status) = location.state.locks else { return Some("not checked yet".into()) };
     Some(match locked_until(&status, now) {
         Some(until) => format!("until {}", human::time(until)),
         None => "only in part, until the leader has renewed the locks".into(),
@@ -76,7 +76,7 @@ pub async fn fetch_status(
     let Some(storage) = storages.into_iter().find(|storage| storage.repository == repository) else { return Ok(None) };
     let slot = slot.unwrap_or(storage.primary.slot);
     let mut locations = storage.copies.into_iter().chain([storage.primary]);
-    Ok(locations.find(|location| location.slot == slot).and_then(|location| location.state.locks()))
+    Ok(locations.find(|location| location.slot == slot).and_then(|location| location.state.locks))
 }
 
 /// The latest end of the lock of an object that is deleted at this time.

@@ -153,7 +153,7 @@ pub(super) async fn current_space(
 ) -> Result<Option<StorageHealth>, CliError> {
     // This call makes the orchestrator ask the storage again.
     session.operator.call(wire::GetDiagnostics {}).await?;
-    let storages = session.operator.call(wire::Status {}).await?.storages().unwrap_or_default();
+    let storages = session.operator.call(wire::Status {}).await?.storages.unwrap_or_default();
     Ok(storages.into_iter().find(|storage| storage.repository == repository))
 }
 

@@ -72,7 +72,7 @@ pub fn facts_to_check(client: &ClientStatus, all_clients: &[ClientStatus]) -> Ve
 }
 
 fn last_contact(client: &ClientStatus) -> String {
-    let reported = client.health().and_then(|health| health.report).map(|(at, _)| at);
+    let reported = client.health.as_ref().and_then(|health| health.report.as_ref()).map(|(at, _)| *at);
     let last_seen = client.machines.iter().map(|machine| machine.seen).chain(reported).chain(client.newest).max();
     let contact = match last_seen {
         _ if client.connected => "is connected now".to_owned(),
@@ -122,7 +122,7 @@ fn instructions(client: &ClientStatus, is_read_only: bool, expires: &str) -> Str
              reading command with --token-file, and the keys with --kit-file."
         );
     }
-    let replacement = if client.custody().is_some_and(|custody| custody.escrow.is_some()) {
+    let replacement = if client.custody.is_some_and(|custody| custody.escrow.is_some()) {
         let recover = command!("nuthatch recover --token-file FILE --to DIRECTORY").as_written().line();
         format!("If the machine is lost, on its replacement: {recover}")
     } else {

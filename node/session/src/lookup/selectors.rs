@@ -55,7 +55,7 @@ impl<'a> SelectorNames<'a> {
         if !all_clients.iter().any(|client| client.enrollment.name == name) {
             return Err(invalid_selector(name));
         }
-        let tags = |client: &ClientStatus| client.health().map(|health| health.tags).unwrap_or_default();
+        let tags = |client: &ClientStatus| client.health.as_ref().map(|health| health.tags.clone()).unwrap_or_default();
         let other_kind = if all_clients.iter().flat_map(tags).any(|tag| tag == name) {
             "tag"
         } else if self.domains().await?.iter().any(|domain| domain.name == name) {

@@ -1,10 +1,6 @@
 //! A machine's current activity and its next backup, in text and in JSON.
 
-use control::{
-    health::verdict::{MachineVerdict, is_locked_out},
-    next_run::NextRun,
-    pace::ProgressEstimate,
-};
+use control::{health::verdict::MachineVerdict, next_run::NextRun, pace::ProgressEstimate};
 use node_host::human;
 use protocol::{
     replicated::Cause,
@@ -111,12 +107,12 @@ pub fn waiting_text(cause: Cause, at: Option<UnixMillis>, now: UnixMillis) -> St
 
 /// The running or waiting backup of a client, or its restore. None if the client is idle.
 pub fn of_client(client: &ClientStatus, now: UnixMillis) -> Option<String> {
-    let health = client.health().unwrap_or_default();
-    if is_locked_out(&health) {
+    let health = client.health.clone().unwrap_or_default();
+    if health.is_locked_out {
         return None;
     }
-    match (health.running(), health.restoring()) {
-        (Some(backup), _) => Some(of_backup(&backup, health.backup_rate(), now)),
+    match (health.running, health.restoring) {
+        (Some(backup), _) => Some(of_backup(&backup, health.backup_rate, now)),
         (None, Some(restore)) => Some(of_restore(&restore, now)),
         (None, None) if client.lease.is_some() => Some("backing up; no progress was reported".into()),
         (None, None) => {
@@ -128,18 +124,18 @@ pub fn of_client(client: &ClientStatus, now: UnixMillis) -> Option<String> {
 
 /// The next backup of a client in a few words. It is never a time in the past.
 pub fn next_backup(client: &ClientStatus, now: UnixMillis) -> String {
-    let Some(health) = client.health() else { return "-".into() };
-    let is_stuck = health.running().is_some_and(|backup| backup.waits.is_some());
-    if is_locked_out(&health) {
+    let Some(health) = &client.health else { return "-".into() };
+    let is_stuck = health.running.is_some_and(|backup| backup.waits.is_some());
+    if health.is_locked_out {
         "none".into()
     } else if is_stuck {
         "waiting".into()
     } else if client.lease.is_some() {
         "running".into()
-    } else if is_report_lost(&health) {
+    } else if is_report_lost(health) {
         "unknown".into()
     } else {
-        next_run(NextRun::of_health(&health), paused_until(&health), now)
+        next_run(NextRun::of_health(health), paused_until(health), now)
     }
 }
 

@@ -38,7 +38,7 @@ impl From<&PassedCheck> for CheckJson {
 
 /// The word for a client of which no passed check is known.
 pub fn placeholder(client: &ClientStatus) -> &'static str {
-    if client.health().is_some_and(|health| activity::is_report_lost(&health)) { "unknown" } else { "never" }
+    if client.health.as_ref().is_some_and(activity::is_report_lost) { "unknown" } else { "never" }
 }
 
 /// The age of a check and the share that it read, for a table.

@@ -1,7 +1,7 @@
 //! The jobs of a machine as table rows and as JSON, and the column that names the job of each snapshot.
 
 use control::{
-    health::verdict::{MachineVerdict, Tone, is_locked_out},
+    health::verdict::{MachineVerdict, Tone},
     next_run::NextRun,
 };
 use node_host::human;
@@ -49,7 +49,7 @@ impl JobRow {
             if is_report_lost && !job.is_manual {
                 row.next_run = "unknown".into();
             }
-            if is_locked_out(health) {
+            if health.is_locked_out {
                 row = Self {
                     next_run: "none".into(),
                     state: "locked out".into(),

@@ -144,14 +144,13 @@ fn backup_problem(run: Run) -> Option<String> {
 /// Describes the agent's activity, or the reason for its wait, in a sentence.
 pub fn activity(status: &Status, now: UnixMillis) -> String {
     if let Some(backup) = status.running {
-        let done =
-            progress_text(ProgressEstimate::of_backup(&backup, status.backup_rate()), backup.files, backup.bytes);
+        let done = progress_text(ProgressEstimate::of_backup(&backup, status.backup_rate), backup.files, backup.bytes);
         return match backup.waits {
             Some((cause, _)) => format!("The backup is waiting, because {} ({done}).", plain_cause(cause)),
             None => format!("Backing up: {done}."),
         };
     }
-    if let Some(restore) = status.restoring() {
+    if let Some(restore) = status.restoring {
         return format!(
             "Restoring: {}.",
             progress_text(ProgressEstimate::of_restore(&restore), restore.files, restore.bytes)

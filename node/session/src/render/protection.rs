@@ -4,10 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use control::{
     advice::{client_word, sentences::with_details},
-    health::{
-        is_storage_issue,
-        verdict::{MachineVerdict, is_locked_out},
-    },
+    health::{is_storage_issue, verdict::MachineVerdict},
     problem::{self, ProblemText},
 };
 use node_host::{human, text};
@@ -95,15 +92,15 @@ type ClientIssue<'a> = (&'a str, HealthIssue);
 fn notable_issues(clients: &[ClientStatus]) -> Vec<ClientIssue<'_>> {
     let mut notable = Vec::new();
     for client in clients {
-        let Some(health) = client.health() else { continue };
-        if is_locked_out(&health) {
+        let Some(health) = &client.health else { continue };
+        if health.is_locked_out {
             let problem = problem::locked_out(&client_word(&client.enrollment.name, &client.enrollment.client));
             notable
                 .push((client.enrollment.name.as_str(), problem.into_issue_as(IssueKind::Failing, Severity::Warning)));
         }
-        for issue in health.issues {
+        for issue in &health.issues {
             if issue.severity > Severity::Info || issue.kind == IssueKind::Silenced {
-                notable.push((client.enrollment.name.as_str(), issue));
+                notable.push((client.enrollment.name.as_str(), issue.clone()));
             }
         }
     }
@@ -130,8 +127,8 @@ fn without_repeated_storage_issues(all: Vec<ClientIssue<'_>>) -> (Vec<ClientIssu
 /// The number of clients with each verdict.
 pub fn verdict_counts(clients: &[ClientStatus]) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
-    for health in clients.iter().filter_map(ClientStatus::health) {
-        *counts.entry(MachineVerdict::of(&health).name().to_owned()).or_default() += 1;
+    for health in clients.iter().filter_map(|client| client.health.as_ref()) {
+        *counts.entry(MachineVerdict::of(health).name().to_owned()).or_default() += 1;
     }
     counts
 }

@@ -43,8 +43,12 @@ impl LockJson {
     /// One for each location of the storage that renews its locks.
     pub fn all(storage: &StorageHealth) -> Vec<Self> {
         let mut all = Vec::new();
-        for (name, status) in storage.locks() {
-            all.push(Self { name, period_days: status.period_days, locked_until_ms: status.until.map(|at| at.0) });
+        for (name, status) in &storage.locks {
+            all.push(Self {
+                name: name.clone(),
+                period_days: status.period_days,
+                locked_until_ms: status.until.map(|at| at.0),
+            });
         }
         all
     }
@@ -87,8 +91,8 @@ pub fn copy_lines(storage: &StorageHealth, now: UnixMillis) -> Vec<String> {
         (None, None) => format!("  The copy {} is not known to be complete.", escape_controls(name)),
     };
     let mut lines: Vec<String> = storage.copies.iter().map(line).collect();
-    for (name, status) in storage.locks() {
-        lines.push(format!("  {}", locks::sentence(&escape_controls(&name), &status, now, human::time)));
+    for (name, status) in &storage.locks {
+        lines.push(format!("  {}", locks::sentence(&escape_controls(name), status, now, human::time)));
     }
     lines
 }

@@ -87,7 +87,7 @@ pub async fn role_findings(session: &OperatorSession, location: &Storage) -> Vec
             findings.push(ProbeResult::warning(ROLE_CHECK, escape_controls(&observation), REFUSED_ROLE_ADVICE));
             continue;
         }
-        let mut issues = status.health_issues();
+        let mut issues = status.health_issues.clone();
         issues.retain(|issue| issue.kind == IssueKind::Credential);
         has_credential |= issues.is_empty();
         for problem in issues.iter().map(ProblemText::from) {
@@ -114,8 +114,8 @@ fn find_primary_refusal(diagnostics: wire::NodeDiagnostics, location: &Storage) 
 /// The text of the issue with which an orchestrator reports that a copy has refused its credential.
 fn find_copy_refusal(status: &wire::NodeStatus, location: &Storage) -> Option<String> {
     let refusal = copy_refuses_role(&location.name);
-    let mut issues = status.storages()?.into_iter().flat_map(|storage| storage.issues);
-    issues.any(|(_, issue)| issue == refusal).then_some(refusal.text)
+    let mut issues = status.storages.iter().flatten().flat_map(|storage| &storage.issues);
+    issues.any(|(_, issue)| *issue == refusal).then_some(refusal.text)
 }
 
 /// Fails if the findings of a location that was just recorded show that no orchestrator's role works.

@@ -58,7 +58,7 @@ fn opens(key: &DecryptionKey, sealed: &EncryptedBox, context: &str, commit: &Com
 }
 
 fn opens_stored_key(key: &DecryptionKey, commit: &CommitBody) -> bool {
-    opens(key, &commit.stored_key().unwrap(), "nuthatch v2 stored key", commit)
+    opens(key, &commit.stored_key.clone().unwrap(), "nuthatch v2 stored key", commit)
 }
 
 /// Every box for this key that is anywhere in these bytes.

@@ -29,7 +29,7 @@ fn advised<'a>(report: &'a Value, start: &str) -> &'a str {
 fn generation_of(fleet: &Fleet, client: &str) -> u32 {
     with_session(&fleet.path("home"), async |session| {
         let client = clients::find(session, client).await.unwrap();
-        client.custody().unwrap().generation
+        client.custody.unwrap().generation
     })
 }
 

@@ -193,7 +193,7 @@ fn forge(fleet: &Fleet, words: &KitWords, real: &CommitBody, client: ClientId, r
     let ring = Blob(certificate.wrap_ring(&stored.key, ring));
     let lease = LeaseId { index: real.lease.index + 1, ..real.lease };
     let body = CommitBody { client, lease, sequence: 2, key_certificate, ring, ..real.clone() };
-    let bytes = CommitObject::sign(&body.with_stored_key(Some(&sealed)), &signer);
+    let bytes = CommitObject::sign(&CommitBody { stored_key: Some(sealed), ..body }, &signer);
 
     let name = ObjectName { lease, hash: Sha256::of(&bytes) };
     // The built-in storage ends the name of each object's file with `=`.

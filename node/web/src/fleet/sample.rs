@@ -23,11 +23,10 @@ impl SampleHistory {
     pub(super) fn add_activity(&self, mut clients: Vec<ClientStatus>) -> Vec<ClientStatus> {
         for client in &mut clients {
             if let Some(days) = self.0.get(client.enrollment.name.as_str())
-                && let Some(mut activity) = client.activity()
+                && let Some(activity) = &mut client.activity
             {
                 activity.good |= days_with('x', days);
                 activity.failed |= days_with('!', days);
-                client.more.set(ClientStatus::ACTIVITY, &activity);
             }
         }
         clients

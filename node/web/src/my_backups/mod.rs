@@ -110,9 +110,9 @@ impl MyBackupsPage {
             problems: local_status::problems(&verdict, status),
             facts: local_status::facts(&verdict, now),
             activity: local_status::activity(status, now),
-            is_running: (is_busy || status.restoring().is_some())
+            is_running: (is_busy || status.restoring.is_some())
                 && status.running.is_none_or(|backup| backup.waits.is_none()),
-            percent: node_session::render::activity::percent(status.running, status.restoring()),
+            percent: node_session::render::activity::percent(status.running, status.restoring),
             last_complete: status.last_complete.map(human::time),
             folders: status.folders.iter().map(|folder| escape_controls(folder).into_owned()).collect(),
             jobs: JobRow::all(&status.jobs(), status.paused_until(), now),

@@ -82,7 +82,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         scrub: SCRUB,
         repairs: Some(CopyRepairs { at: UnixMillis(1), recent: 2, total: 3 }),
         protection: Some(DeleteProtection::Refused("r".into())),
-        more: Default::default(),
+        ..Default::default()
     };
     let status = |slot, state| {
         let name = "n".into();
@@ -127,10 +127,12 @@ fn damage() -> (Vec<CopyStep>, LocationState) {
         is_exhausted: true,
     };
 
-    let mut state = LocationState::default();
-    state.set_damage(&damage);
-    state.set_shortfall(&shortfall);
-    state.set_returned_backups(&returned);
+    let state = LocationState {
+        damage: Some(damage.clone()),
+        shortfall: Some(shortfall),
+        returned_backups: Some(returned.clone()),
+        ..LocationState::default()
+    };
     let steps = vec![
         CopyStep::Corrupt { slot: 1, objects: vec![key] },
         CopyStep::Checked { damage: Box::new(damage), examined: vec![key] },

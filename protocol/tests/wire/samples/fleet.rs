@@ -48,7 +48,7 @@ fn report() -> ClientReport {
         backup: Some(answer().run),
         check: None,
         answers: vec![answer()],
-        more: Default::default(),
+        ..Default::default()
     }
 }
 
@@ -167,7 +167,7 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
         overdue_secs: Some(3),
         issues: vec![condition().issue],
         report: Some((UnixMillis(4), report())),
-        more: Default::default(),
+        ..Default::default()
     };
     let channels = [
         Channel::Mail {
@@ -189,7 +189,10 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("release", release.sign(&Signer::from_seed(&[4; 32]))),
         ("keyset with a release key", codec::encode(&keyset)),
-        ("report of a failed upgrade", codec::encode(&ClientReport::default().with_failed_upgrade(Some(failed)))),
+        (
+            "report of a failed upgrade",
+            codec::encode(&ClientReport { failed_upgrade: Some(failed), ..ClientReport::default() }),
+        ),
         ("health", codec::encode(&health)),
         ("channels", codec::encode(&channels)),
         ("tasks", codec::encode(&tasks)),

@@ -28,8 +28,17 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
         is_full: false,
         copies: vec![("b".into(), Some(UnixMillis(5)))],
         issues: Vec::new(),
+        is_built_in: None,
+        standby_copies: None,
+        shortfalls: Default::default(),
+        locks: Default::default(),
+        answering_copies: None,
         more: Default::default(),
     };
-    let health = wire::Health::default().with_running(Some(running())).with_newest_copied(Some(Some(UnixMillis(7))));
-    vec![("storage health", codec::encode(&storage)), ("progress and copy in health", codec::encode(&health.more))]
+    let health =
+        wire::Health { running: Some(running()), newest_copied: Some(Some(UnixMillis(7))), ..Default::default() };
+    vec![
+        ("storage health", codec::encode(&storage)),
+        ("progress and copy in health", codec::encode(&health.extensions())),
+    ]
 }

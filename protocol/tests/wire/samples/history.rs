@@ -43,8 +43,11 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("extensions of an imported snapshot", codec::encode(&snapshot().with_imported(Some(UnixMillis(7))).more)),
         ("order to restore", codec::encode(&order.with_restore_source(&source))),
-        ("report with restore orders", codec::encode(&ClientReport::default().with_restore_orders())),
-        ("silenced health", codec::encode(&wire::Health::default().with_silence(Some(&silence())))),
+        (
+            "report with restore orders",
+            codec::encode(&ClientReport { understands_restore_orders: true, ..ClientReport::default() }),
+        ),
+        ("silenced health", codec::encode(&wire::Health { silence: Some(silence()), ..Default::default() })),
         ("activity", codec::encode(&wire::Activity { today: 1, good: 2, failed: 3, bytes: 4 })),
     ]
 }

@@ -110,8 +110,8 @@ pub fn outcomes() -> Vec<(&'static str, Outcome)> {
 pub fn calls() -> Vec<(Request, Reply)> {
     let proof = kit().sign(sign::KIT_PROOF, &KitProof { client: [0x31; 4], exporter: [0x44; 32] });
     let mut status = client_status();
-    status.more.set(wire::ClientStatus::CUSTODY, &custody());
-    status.more.set(wire::ClientStatus::RECOVERABLE, &());
+    status.custody = Some(custody());
+    status.is_recoverable = true;
     let predecessor = wire::Predecessor {
         status,
         ring: ring(),

@@ -17,7 +17,10 @@ pub fn calls() -> Vec<(Request, Reply)> {
 /// Extensions of other types.
 pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     let settings = LocationSettings::default().with_lock_renewal(Some(UnixMillis(5)));
-    let mut state = LocationState::default();
-    state.set_locks(&LockStatus { period_days: 30, until: Some(UnixMillis(7)) });
-    vec![("renewal of locks", codec::encode(&settings.more)), ("locks of a location", codec::encode(&state.more))]
+    let locks = Some(LockStatus { period_days: 30, until: Some(UnixMillis(7)) });
+    let state = LocationState { locks, ..LocationState::default() };
+    vec![
+        ("renewal of locks", codec::encode(&settings.more)),
+        ("locks of a location", codec::encode(&state.extensions())),
+    ]
 }

@@ -522,14 +522,12 @@ fn inspection() -> wire::Inspection {
 
 fn client_status() -> wire::ClientStatus {
     wire::ClientStatus {
-        enrollment: enrollment(),
-        revoked: false,
         connected: true,
         snapshots: 2,
         newest: Some(UnixMillis(3)),
         lease: Some(lease_id()),
         machines: vec![machine()],
-        more: Default::default(),
+        ..wire::ClientStatus::new(enrollment())
     }
 }
 
@@ -578,6 +576,12 @@ pub fn calls() -> Vec<(Request, Reply)> {
         suspect_objects: 4,
         time_ahead: Some(wire::TimeAhead { clients: 1, snapshots: 2, leases: 3 }),
         clients_shared: 1,
+        health_issues: Vec::new(),
+        records_backed_up: None,
+        storages: None,
+        has_alert_target: None,
+        acknowledging_voters: None,
+        target_ids: None,
         more: Default::default(),
     };
     let token_status = wire::TokenStatus {

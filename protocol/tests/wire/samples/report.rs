@@ -26,6 +26,8 @@ pub fn calls() -> Vec<(Request, Reply)> {
         custody: None,
         check: Some(PassedCheck { at: UnixMillis(8), scope: None }),
         health: Some(wire::Health::default()),
+        complete_from: None,
+        jobs: Vec::new(),
         more: Default::default(),
     };
     let health = wire::StorageHealth {
@@ -36,6 +38,11 @@ pub fn calls() -> Vec<(Request, Reply)> {
         is_full: false,
         copies: Vec::new(),
         issues: Vec::new(),
+        is_built_in: None,
+        standby_copies: None,
+        shortfalls: Default::default(),
+        locks: Default::default(),
+        answering_copies: None,
         more: Default::default(),
     };
     let report = wire::FleetReport {

@@ -40,14 +40,14 @@ pub fn calls() -> Vec<(Request, Reply)> {
 /// Types that travel inside others.
 pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     let id = OrderId([0x71; 16]);
-    let report = ClientReport::default().with_runs(&[record()]).with_running_orders(&[id]);
-    let health = wire::Health::default().with_progress(Some(6), Some(restore()));
+    let report = ClientReport { runs: vec![record()], running_orders: vec![id], ..Default::default() };
+    let health = wire::Health { backup_rate: Some(6), restoring: Some(restore()), ..Default::default() };
     let given = UnixMillis(1);
     let order =
         Order { id, to: Selector::Cluster, task: Task::Diagnose, given, expires: given, more: Default::default() };
     vec![
-        ("runs and running orders in a report", codec::encode(&report.more)),
-        ("rate and restore in health", codec::encode(&health.more)),
+        ("runs and running orders in a report", codec::encode(&report.extensions())),
+        ("rate and restore in health", codec::encode(&health.extensions())),
         ("run in an order to diagnose", codec::encode(&order.with_run(&record().key).more)),
     ]
 }

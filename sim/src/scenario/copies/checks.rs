@@ -86,8 +86,8 @@ impl Director<'_> {
         let clients =
             self.admin("client list", |it| async move { Ok(it.me.decide(|| it.operator.clients()).await?) })?;
         let client = clients.iter().find(|client| client.enrollment.client == member.id);
-        let health = client.and_then(|client| client.health()).context("a member has a health")?;
-        let Some(at) = health.newest_copied().flatten() else { return Ok(None) };
+        let health = client.and_then(|client| client.health.as_ref()).context("a member has a health")?;
+        let Some(at) = health.newest_copied.flatten() else { return Ok(None) };
         let snapshots = self.review(member)?.snapshots.items;
         let snapshot = snapshots.iter().find(|snapshot| snapshot.record.taken_at() == at);
         Ok(Some(snapshot.context("I25: the newest copied snapshot does not exist")?.record.id))

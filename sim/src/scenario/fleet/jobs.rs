@@ -94,7 +94,7 @@ impl Watched<'_> {
         let snapshots = self.me.retry(|| self.operator.snapshots(self.client)).await?;
         let clients = self.me.retry(|| self.operator.clients()).await?;
         let own = clients.iter().find(|status| status.enrollment.client == self.client);
-        let issues = own.and_then(|status| status.health()).context("a client has a health")?.issues;
+        let issues = &own.and_then(|status| status.health.as_ref()).context("a client has a health")?.issues;
         let text = |kind| issues.iter().find(|issue| issue.kind == kind).map(|issue| issue.text.clone());
         Ok(State { snapshots, failing: text(IssueKind::Failing), late: text(IssueKind::Late) })
     }

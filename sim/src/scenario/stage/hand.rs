@@ -139,6 +139,14 @@ impl Hand {
             ring: Blob(Vec::new()),
             own: 1,
             manifest: Blob(self.env.rng.array::<32>().to_vec()),
+            original_time: None,
+            coverage: Default::default(),
+            file_counts: None,
+            counts_across_rotations: false,
+            excluded: None,
+            requests_pin: false,
+            stored_key: None,
+            torn_paths: Default::default(),
             more: Default::default(),
         }
     }

@@ -15,7 +15,7 @@ use protocol::{
     failure::{Code, Failure},
     replicated::SnapshotRecord,
     time::UnixMillis,
-    wire::{self, ClientStatus},
+    wire,
 };
 use tokio::sync::Mutex;
 
@@ -109,7 +109,7 @@ async fn inquire_within(env: &Env, link: &ClusterLink, timeout: Duration) -> Opt
 
 async fn fetch_health(env: &Env, link: &ClusterLink) -> Result<(ClusterAssessment, Option<LegacyConcern>), Failure> {
     let health = match link.call(wire::ListClients { after: None }).await {
-        Ok(page) => page.items.first().and_then(ClientStatus::health),
+        Ok(page) => page.items.into_iter().next().and_then(|client| client.health),
         Err(failure) if sentences::classify_lockout(&failure.message).is_some() => {
             let last_answer = HealthAnswer::load(env);
             return Ok((ClusterAssessment::locked_out(env.clock.now(), last_answer.assessment), last_answer.concern));

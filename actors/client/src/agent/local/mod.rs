@@ -324,10 +324,11 @@ fn saved_status(env: &Env, terms: LocalUserPolicy, is_scheduled: bool, mut answe
         waits: outlook.waits,
         paused_by_admin: admins_pause(env, &log),
         paused_by_user: user_pause(env),
+        backup_rate: running.and_then(|running| running.bytes_per_sec(env)),
+        restoring: crate::running_restore(env),
         ..Status::default()
     };
 
-    status = status.with_progress(running.and_then(|running| running.bytes_per_sec(env)), crate::running_restore(env));
     status =
         status.with_jobs(&jobs::health_of_jobs(&all_runs, answer.assessment.as_ref(), is_scheduled, env.clock.now()));
     if let Some(assessment) = &mut answer.assessment {

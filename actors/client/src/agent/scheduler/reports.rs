@@ -256,16 +256,16 @@ fn summarize_run(run: &Run, is_backup: bool) -> String {
 fn differ_only_in_outlooks(one: &ClientReport, other: &ClientReport) -> bool {
     let without_outlooks = |report: &ClientReport| {
         let bare = |job| JobReport { next_run: None, waits: None, ..job };
-        let jobs: Vec<JobReport> = report.jobs().into_iter().map(bare).collect();
-        ClientReport { next_run: None, waits: None, ..report.clone() }.with_jobs(&jobs)
+        let jobs: Vec<JobReport> = report.jobs.iter().copied().map(bare).collect();
+        ClientReport { next_run: None, waits: None, jobs, ..report.clone() }
     };
-    let has_named_jobs = one.jobs().iter().any(|job| job.job.is_some());
+    let has_named_jobs = one.jobs.iter().any(|job| job.job.is_some());
     has_named_jobs && one != other && without_outlooks(one) == without_outlooks(other)
 }
 
 /// The number of jobs whose announced run is not later than their last one.
 fn count_due_after_run(report: &ClientReport) -> usize {
-    let named = report.jobs().into_iter().filter(|job| job.job.is_some()).map(|job| (job.next_run, job.backup));
+    let named = report.jobs.iter().filter(|job| job.job.is_some()).map(|job| (job.next_run, job.backup));
     let all = named.chain([(report.next_run, report.backup)]);
     all.filter_map(|(next_run, backup)| next_run.zip(backup)).filter(|(next_run, last)| *next_run <= last.at).count()
 }
@@ -303,7 +303,11 @@ mod tests {
                 next_run: Some(UnixMillis(next_run)),
                 ..JobReport::default()
             };
-            ReportedState { report: ClientReport::default().with_jobs(&[job]), failovers: 0, upgrade_attempts: 0 }
+            ReportedState {
+                report: ClientReport { jobs: vec![job], ..ClientReport::default() },
+                failovers: 0,
+                upgrade_attempts: 0,
+            }
         };
         let sent = |next_run| SentReport { state: state(next_run), sent_at: Duration::ZERO, repeat_after: RETRY_DELAY };
         assert!(sent(9).is_outdated(&state(50), Duration::from_secs(1)));

@@ -103,16 +103,7 @@ fn found(tenures: Vec<Tenure>) -> TokenClient {
         former: None,
         more: Default::default(),
     };
-    let status = wire::ClientStatus {
-        enrollment,
-        revoked: false,
-        connected: false,
-        snapshots: 0,
-        newest: None,
-        lease: None,
-        machines: Vec::new(),
-        more: Default::default(),
-    };
+    let status = wire::ClientStatus { ..wire::ClientStatus::new(enrollment) };
     let found = wire::Predecessor {
         status,
         ring: last.ring.unwrap(),

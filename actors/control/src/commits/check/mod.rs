@@ -8,7 +8,7 @@ mod tests;
 
 use protocol::{
     failure::Failure,
-    format::commit::{CommitFacts, CommitObject},
+    format::commit::{CommitBody, CommitFacts, CommitObject},
     ids::{ClientId, LeaseId, PublicKey, RepositoryId, SeriesId, Sha256, SnapshotId},
     names::ObjectName,
     time::UnixMillis,
@@ -42,8 +42,19 @@ pub struct VerifiedCommit {
 impl VerifiedCommit {
     /// Decodes a commit object, and checks that one of `commit_keys` signed it.
     pub fn of(bytes: &[u8], commit_keys: &[PublicKey]) -> Result<Self, Failure> {
+        Ok(Self::from_body(bytes, CommitObject::verify(bytes, commit_keys)?))
+    }
+
+    /// As [`Self::of`], for a commit that is not in the ledger yet. A malformed extension is refused only now, because a
+    /// snapshot that has been accepted must stay readable.
+    pub fn of_new(bytes: &[u8], commit_keys: &[PublicKey]) -> Result<Self, Failure> {
         let body = CommitObject::verify(bytes, commit_keys)?;
-        Ok(Self {
+        body.check_extensions()?;
+        Ok(Self::from_body(bytes, body))
+    }
+
+    fn from_body(bytes: &[u8], body: CommitBody) -> Self {
+        Self {
             hash: Sha256::of(bytes),
             repository: body.repository,
             client: body.client,
@@ -52,9 +63,9 @@ impl VerifiedCommit {
             previous: body.previous,
             series: body.series,
             complete: body.complete,
-            imported: body.original_time(),
+            imported: body.original_time,
             segments: Some(body.segments),
-        })
+        }
     }
 }
 

@@ -1,4 +1,10 @@
-use protocol::failure::Code;
+use protocol::{
+    codec::blob::Blob,
+    crypto::sign::{self, Signed, Signer},
+    failure::Code,
+    ids::DomainId,
+    replicated::TornPaths,
+};
 
 use super::*;
 use crate::testing::{client, commit_of, enrolled, grant, repository};
@@ -31,6 +37,49 @@ fn matching_commit_is_accepted() {
     assert_eq!(check(&claimed, &read), Ok(()));
     read.segments = None;
     assert_eq!(check(&claimed, &read), Ok(()), "a format that names no segments claims none");
+}
+
+#[test]
+fn commit_with_a_malformed_extension_is_refused_when_new_but_stays_readable() {
+    let (facts, _) = case();
+    let signer = Signer::from_seed(&[4; 32]);
+    let mut body = CommitBody {
+        repository: repository(1),
+        domain: DomainId([1; 16]),
+        client: client(0),
+        lease: facts.lease,
+        sequence: 1,
+        previous: None,
+        series: facts.series,
+        complete: true,
+        at: UnixMillis(1),
+        nodes: Vec::new(),
+        held: Vec::new(),
+        segments: Vec::new(),
+        bytes_stored: 0,
+        key_certificate: Signed::new(&signer, sign::COMMIT, Vec::new()),
+        ring: Blob(Vec::new()),
+        own: 0,
+        manifest: Blob(Vec::new()),
+        original_time: None,
+        coverage: Default::default(),
+        file_counts: None,
+        counts_across_rotations: false,
+        excluded: None,
+        requests_pin: false,
+        stored_key: None,
+        torn_paths: TornPaths::TooMany,
+        more: Default::default(),
+    };
+    let keys = [signer.public()];
+    VerifiedCommit::of_new(&CommitObject::sign(&body, &signer), &keys).unwrap();
+
+    body.more.set(130, &9_u8);
+    let bytes = CommitObject::sign(&body, &signer);
+    let refusal = VerifiedCommit::of_new(&bytes, &keys).unwrap_err();
+    assert!(refusal.message.contains("extension 130"), "{refusal}");
+    VerifiedCommit::of(&bytes, &keys).unwrap();
+    assert_eq!(CommitObject::verify(&bytes, &keys).unwrap().torn_paths, TornPaths::TooMany);
 }
 
 #[test]

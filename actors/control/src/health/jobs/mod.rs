@@ -73,13 +73,13 @@ struct JobFacts<'a> {
 impl MachineFacts<'_> {
     /// Judges each job, and sums them up.
     pub(super) fn judge_jobs(&self, (records, ledger): (&RecordSet, &Ledger), held: &HeldSnapshots) -> JobsSummary {
-        let reports = self.report.map(|report| report.jobs()).unwrap_or_default();
+        let reports = self.report.map(|report| report.jobs.as_slice()).unwrap_or_default();
         let mut summary = JobsSummary::default();
         let mut by_kind = BTreeMap::<IssueKind, Vec<(Option<&JobName>, HealthIssue)>>::new();
         let mut is_led_by_main = false;
         let mut is_any_on_time = false;
         for policy in &self.policy.jobs {
-            let job = JobFacts::new(self, policy, &reports, ledger);
+            let job = JobFacts::new(self, policy, reports, ledger);
             let lateness = job.lateness_issue((records, ledger));
             let is_overdue = lateness.is_some();
             let restorable = match job.restorable_scheduled {
@@ -176,7 +176,7 @@ impl<'a> JobFacts<'a> {
             job.report.backup = report.backup;
             job.report.next_run = report.next_run;
             job.report.waits = report.waits;
-            job.report.torn_files = report.torn_files().by_policy;
+            job.report.torn_files = report.torn_files.by_policy;
             job.failing_since = stored.failing_since.map(|since| ledger.corrected_time(since));
 
             let newest = ledger.newest_of_main(client);

@@ -56,7 +56,7 @@ impl Machine {
             next_run: Some(UnixMillis(1)),
             ..ClientReport::default()
         };
-        let report = Box::new(report.with_jobs(jobs));
+        let report = Box::new(ClientReport { jobs: jobs.to_vec(), ..report });
         apply(&mut self.ledger, hour * HOUR, Command::RecordRuns { client: client(0), report }).unwrap();
     }
 

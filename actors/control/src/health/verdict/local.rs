@@ -7,11 +7,11 @@ use protocol::{
     local::Status,
     replicated::{HealthIssue, IssueKind, Run, Severity},
     time::UnixMillis,
-    wire::{EarlierGood, Health, JobHealth},
+    wire::{Health, JobHealth},
 };
 use serde::{Deserialize, Serialize};
 
-use super::{BEFORE_CHANGE_EXTENSION, BEFORE_FAILURES_EXTENSION, HealthGrade, MachineVerdict, Tone};
+use super::{HealthGrade, MachineVerdict, Tone};
 use crate::{
     health::table::{describe_kind, new_issue},
     local_users::LegacyConcern,
@@ -25,19 +25,21 @@ const OLD_AFTER_SECS: u64 = 30 * 86_400;
 
 /// The part of a machine's health that the machine may see. Texts are for admins, and may be about other machines.
 pub fn without_texts(health: Health) -> Health {
-    let before_change: Option<UnixMillis> = health.more.read("health", BEFORE_CHANGE_EXTENSION).ok().flatten();
-    let before_failures: Option<EarlierGood> = health.more.read("health", BEFORE_FAILURES_EXTENSION).ok().flatten();
     let without_text = |issue| HealthIssue { text: String::new(), advice: String::new(), ..issue };
-    let jobs = health.jobs();
-    let issues = health.issues.into_iter().map(without_text).collect();
-    let mut health = Health { issues, tags: Vec::new(), more: Default::default(), ..health }.with_jobs(&jobs);
-    if let Some(at) = before_change {
-        health.more.set(BEFORE_CHANGE_EXTENSION, &at);
+    // The fields are listed, so that a new one is not shown to the machine by accident.
+    Health {
+        newest: health.newest,
+        is_present: health.is_present,
+        lacking: health.lacking,
+        overdue_secs: health.overdue_secs,
+        issues: health.issues.into_iter().map(without_text).collect(),
+        report: health.report,
+        before_change: health.before_change,
+        listed_jobs: health.listed_jobs,
+        earlier_good: health.earlier_good,
+        before_failures: health.before_failures,
+        ..Health::default()
     }
-    if let Some(earlier) = before_failures {
-        health.more.set(BEFORE_FAILURES_EXTENSION, &earlier);
-    }
-    health
 }
 
 /// The orchestrators' last answer to a machine about its own health. The agent saves it, and gives it to its users.
@@ -252,7 +254,7 @@ fn add_later_runs(health: &mut Health, assessment: Option<&ClusterAssessment>, s
     }
     if status.last_complete > reported_backup {
         health.newest = health.newest.max(status.last_complete);
-        health.more.remove(BEFORE_FAILURES_EXTENSION);
+        health.before_failures = None;
     }
 
     let unreported = status.backup.filter(|run| Some(run.at) != reported_backup);

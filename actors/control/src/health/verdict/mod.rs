@@ -20,13 +20,6 @@ pub use self::local::{
 };
 use super::table::describe_kind;
 
-/// The extension of a `Health` that has the time of the held snapshot from before a loss of data.
-pub(super) const BEFORE_CHANGE_EXTENSION: u32 = 8;
-/// The extension of a `Health` that has an `EarlierGood`, if runs that failed have made the newest snapshots.
-pub(super) const BEFORE_FAILURES_EXTENSION: u32 = 64;
-/// The empty extension of a `Health` whose machine has had its keys revoked, and has not been recovered.
-pub(super) const LOCKED_OUT_EXTENSION: u32 = 92;
-
 /// The groups of machines, in the order in which they need attention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HealthGrade {
@@ -99,8 +92,8 @@ pub enum LastGoodBackup {
 impl LastGoodBackup {
     fn of(health: &Health) -> Self {
         let has = |kind: IssueKind| health.issues.iter().any(|issue| issue.kind == kind);
-        let before_change = health.more.read("health", BEFORE_CHANGE_EXTENSION).ok().flatten();
-        if let Ok(Some(EarlierGood { at })) = health.more.read("health", BEFORE_FAILURES_EXTENSION)
+        let before_change = health.before_change;
+        if let Some(EarlierGood { at }) = health.before_failures
             && (before_change.is_none() || at < before_change)
         {
             return Self::BeforeFailures(at);
@@ -174,8 +167,8 @@ impl MachineVerdict {
             health.issues.iter().filter(|issue| issue.severity > Severity::Info).collect();
         serious.sort_by_key(|issue| (Reverse(issue.severity), issue.kind.clone()));
 
-        let is_awaited = health.is_awaited_since_rebuild();
-        let is_locked_out = is_locked_out(health);
+        let is_awaited = health.is_awaited_since_rebuild;
+        let is_locked_out = health.is_locked_out;
         let grade = match serious.first() {
             Some(worst) if worst.severity == Severity::Warning => HealthGrade::Warning,
             Some(worst) if worst.kind == IssueKind::Late => HealthGrade::Late,
@@ -202,10 +195,10 @@ impl MachineVerdict {
 
     /// The verdict on a listed client.
     pub fn of_client(client: &ClientStatus) -> Self {
-        match client.health() {
+        match &client.health {
             _ if client.is_permanently_revoked() => Self::unjudged(HealthGrade::Revoked, client.newest),
             None => Self::unjudged(HealthGrade::Unknown, client.newest),
-            Some(health) => Self::of(&health),
+            Some(health) => Self::of(health),
         }
     }
 
@@ -214,9 +207,8 @@ impl MachineVerdict {
         let mut health = Health { newest: job.newest, issues: job.issues.clone(), ..Health::default() };
         let is_failing = job.issues.iter().any(|issue| issue.kind == IssueKind::Failing);
         match job.earlier_good {
-            Some(EarlierGood { at: Some(at) }) if !is_failing => health.more.set(BEFORE_CHANGE_EXTENSION, &at),
-            Some(earlier) => health.more.set(BEFORE_FAILURES_EXTENSION, &earlier),
-            None => {}
+            Some(EarlierGood { at: Some(at) }) if !is_failing => health.before_change = Some(at),
+            earlier => health.before_failures = earlier,
         }
         Self::of(&health)
     }
@@ -264,11 +256,6 @@ impl MachineVerdict {
     pub fn needs_attention(&self) -> bool {
         self.grade <= HealthGrade::Warning
     }
-}
-
-/// Whether the machine's keys are revoked, and it waits for a replacement.
-pub fn is_locked_out(health: &Health) -> bool {
-    health.more.get(LOCKED_OUT_EXTENSION).is_some()
 }
 
 /// The job whose newest snapshot stands for the machine, if the machine has named jobs.

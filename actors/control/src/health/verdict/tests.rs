@@ -40,9 +40,9 @@ fn assessed(health: Health) -> Status {
 
 #[test]
 fn a_machine_that_is_not_back_after_a_rebuild_is_not_protected() {
-    let verdict = MachineVerdict::of(&good().with_awaited_since_rebuild(true));
+    let verdict = MachineVerdict::of(&Health { is_awaited_since_rebuild: true, ..good() });
     assert_eq!((verdict.name(), verdict.is_protected, verdict.needs_attention()), ("not_back", false, true));
-    let late = MachineVerdict::of(&health(IssueKind::Late, Critical).with_awaited_since_rebuild(true));
+    let late = MachineVerdict::of(&Health { is_awaited_since_rebuild: true, ..health(IssueKind::Late, Critical) });
     assert_eq!((late.name(), late.is_not_back), ("late", false));
 }
 
@@ -56,11 +56,11 @@ fn machine_that_knows_of_torn_files_before_the_orchestrators_is_not_protected() 
 
 #[test]
 fn a_locked_out_machine_is_not_protected_and_keeps_the_name_of_its_worst_issue() {
-    let awaited = good().with_awaited_since_rebuild(true);
+    let awaited = Health { is_awaited_since_rebuild: true, ..good() };
     for (mut health, name) in
         [(good(), "locked_out"), (awaited, "locked_out"), (health(IssueKind::Held, Critical), "held")]
     {
-        health.more.set(LOCKED_OUT_EXTENSION, &());
+        health.is_locked_out = true;
         let verdict = MachineVerdict::of(&health);
         assert_eq!((verdict.name(), verdict.is_protected, verdict.is_not_back), (name, false, false));
         assert!(verdict.needs_attention() && !verdict.is_blocked);
@@ -94,7 +94,7 @@ fn user_and_admin_get_the_same_verdict_for_every_issue_online_and_offline() {
 fn newest_snapshot_is_not_the_last_good_one_after_a_sudden_change() {
     let mut held = health(IssueKind::Held, Critical);
     assert_eq!(MachineVerdict::of(&held).last_good, LastGoodBackup::BeforeChange(None));
-    held.more.set(BEFORE_CHANGE_EXTENSION, &UnixMillis(5));
+    held.before_change = Some(UnixMillis(5));
     let for_machine = without_texts(held);
     assert_eq!(MachineVerdict::of(&for_machine).last_good.time(), Some(UnixMillis(5)));
     assert!(!format!("{for_machine:?}").contains("Secret"));
@@ -104,7 +104,7 @@ fn newest_snapshot_is_not_the_last_good_one_after_a_sudden_change() {
 fn snapshot_that_is_empty_or_has_shrunk_is_not_the_last_good_one() {
     assert_eq!(MachineVerdict::of(&health(IssueKind::Empty, Warning)).last_good.time(), None);
     let mut shrunk = health(IssueKind::Held, Warning);
-    shrunk.more.set(BEFORE_CHANGE_EXTENSION, &UnixMillis(5));
+    shrunk.before_change = Some(UnixMillis(5));
     assert_eq!(MachineVerdict::of(&shrunk).last_good.time(), Some(UnixMillis(5)));
 }
 

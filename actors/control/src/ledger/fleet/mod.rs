@@ -152,11 +152,11 @@ impl Ledger {
 
     /// Whether a report has a failed run of a named job that the last report did not have.
     fn has_new_job_failure(&self, client: &ClientId, report: &ClientReport) -> bool {
-        let previous = self.last_report(client).map(|previous| previous.report.jobs()).unwrap_or_default();
+        let previous = self.last_report(client).map(|previous| previous.report.jobs.as_slice()).unwrap_or_default();
         let is_known =
             |job: &JobReport| previous.iter().any(|previous| previous.job == job.job && previous.backup == job.backup);
         let has_failed = |job: &JobReport| job.job.is_some() && job.backup.is_some_and(|run| run.failed.is_some());
-        report.jobs().iter().any(|job| has_failed(job) && !is_known(job))
+        report.jobs.iter().any(|job| has_failed(job) && !is_known(job))
     }
 
     /// The newest complete snapshot of a client that is neither an import nor of a named job.
@@ -343,8 +343,15 @@ impl Ledger {
     }
 }
 
+/// Checks a report before it is proposed. Only this check refuses a malformed extension: a log may already hold one, and
+/// must replay as it did.
+pub fn check_new_report(report: &ClientReport) -> Result<(), Failure> {
+    check_report(report)?;
+    report.check_extensions().map_err(|error| Failure::invalid(error.to_string()))
+}
+
 /// Refuses a report that is too large, or whose `agent` is unsafe to display.
-pub fn check_report(report: &ClientReport) -> Result<(), Failure> {
+fn check_report(report: &ClientReport) -> Result<(), Failure> {
     let is_plain = report.agent.len() <= 64
         && report.agent.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.+-".contains(&byte));
     if is_plain && codec::encode(report).len() <= limits::REPORT_BYTES_MAX {

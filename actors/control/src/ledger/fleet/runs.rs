@@ -74,7 +74,7 @@ impl Ledger {
         if self.cluster_version() < cluster_version::RUNS {
             return;
         }
-        let mut records = report.runs();
+        let mut records = report.runs.clone();
         if records.is_empty() {
             records.extend(self.run_of_older_release(client, report));
         }

@@ -84,7 +84,7 @@ impl Ledger {
     /// Whether a copy has ever returned backups that the ledger does not list. A commit that a floor may hide
     /// then counts as purged only if a prune record names it.
     pub fn has_returned_backups(&self, repository: &RepositoryId) -> bool {
-        self.locations.iter().any(|((owner, _), state)| owner == repository && state.returned_backups().is_some())
+        self.locations.iter().any(|((owner, _), state)| owner == repository && state.returned_backups.is_some())
     }
 
     /// The commits of a repository whose records have been dropped so far.

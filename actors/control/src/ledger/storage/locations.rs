@@ -53,8 +53,8 @@ pub(in crate::ledger) fn correct_dates(state: &mut LocationState, correct: impl 
     }
     state.scrub.at = state.scrub.at.map(&correct);
     state.scrub.completed = state.scrub.completed.map(&correct);
-    if let Some(backups) = state.returned_backups() {
-        state.set_returned_backups(&ReturnedBackups { at: correct(backups.at), ..backups });
+    if let Some(backups) = &mut state.returned_backups {
+        backups.at = correct(backups.at);
     }
 }
 
@@ -72,27 +72,27 @@ fn add_unchecked(damage: &mut CopyDamage, objects: &[ObjectKey]) {
 pub(crate) fn copy_damage(state: &LocationState) -> CopyDamage {
     // Below cluster version 10, a round only counts the damage.
     let has_unlisted_snapshots = state.round.is_some_and(|round| round.damaged > 0);
-    state.damage().unwrap_or(CopyDamage { has_unlisted_snapshots, ..CopyDamage::default() })
+    state.damage.clone().unwrap_or(CopyDamage { has_unlisted_snapshots, ..CopyDamage::default() })
 }
 
 fn record_corrupt(state: &mut LocationState, objects: &[ObjectKey]) {
     let mut damage = copy_damage(state);
     add_unchecked(&mut damage, objects);
-    state.set_damage(&damage);
+    state.damage = Some(damage);
 }
 
 /// Stores the result of a check. An object that was found corrupt during the check stays unchecked.
 fn record_check(state: &mut LocationState, mut damage: CopyDamage, examined: &[ObjectKey]) {
-    let mut found_meanwhile = state.damage().unwrap_or_default().unchecked;
+    let mut found_meanwhile = state.damage.clone().unwrap_or_default().unchecked;
     found_meanwhile.retain(|key| !examined.contains(key));
     add_unchecked(&mut damage, &found_meanwhile);
-    state.set_damage(&damage);
+    state.damage = Some(damage);
 }
 
 fn record_returned_backups(state: &mut LocationState, backups: &ReturnedBackups, now: UnixMillis) {
     let shorten = |name: &String| name.chars().take(limits::LABEL_BYTES_MAX).collect();
     let newest = backups.newest.iter().map(|(name, id)| (shorten(name), *id)).collect();
-    state.set_returned_backups(&ReturnedBackups { at: now, count: backups.count, newest });
+    state.returned_backups = Some(ReturnedBackups { at: now, count: backups.count, newest });
 }
 
 /// Ends a run, and answers the request with this number if it is still open.

@@ -472,13 +472,13 @@ fn a_report_counts_no_dropped_backup_as_missed_and_says_from_when_it_is_complete
     let activity = machine.ledger.activity(&client(0), now);
     let last_dropped = machine.record(19).at;
     assert!(whole.missed > Some(0) && whole.missed <= Some(3), "only the last three days have none: {whole:?}");
-    assert_eq!((whole.backups, whole.complete_from()), (100, None));
+    assert_eq!((whole.backups, whole.complete_from), (100, None));
 
     assert_eq!(machine.drop_planned().len(), 82);
     let partial = report(&machine, 0);
     assert_eq!((partial.backups, partial.missed), (82, whole.missed));
-    assert_eq!(partial.complete_from(), Some(UnixMillis(last_dropped.0 + 1)));
+    assert_eq!(partial.complete_from, Some(UnixMillis(last_dropped.0 + 1)));
     let later = report(&machine, now.0 - 30 * DAY);
-    assert_eq!((later.backups, later.missed, later.complete_from()), (month.backups, month.missed, None));
+    assert_eq!((later.backups, later.missed, later.complete_from), (month.backups, month.missed, None));
     assert_eq!(machine.ledger.activity(&client(0), now).good, activity.good);
 }

@@ -13,7 +13,7 @@ use protocol::{
 use super::keys::decide;
 use crate::{
     Ledger,
-    ledger::{ClientPart, PartKey, check_report},
+    ledger::{ClientPart, PartKey, check_new_report},
     orders, run_history,
     testing::*,
 };
@@ -67,6 +67,22 @@ fn failure_outlasts_any_number_of_good_runs_and_is_entered_once() {
 }
 
 #[test]
+fn report_with_a_malformed_extension_is_refused_when_new_but_replays_with_its_bytes() {
+    let mut bytes = codec::encode(&ClientReport::default());
+    // Its list of runs announces one record, and ends.
+    bytes.pop();
+    bytes.extend([1, 70, 1, 1]);
+    let report: ClientReport = codec::decode("report", &bytes).unwrap();
+    let refusal = check_new_report(&report).unwrap_err();
+    assert!(refusal.message.contains("extension 70"), "{refusal}");
+
+    let mut ledger = at_version(cluster_version::RUNS);
+    send(&mut ledger, HOUR, report);
+    assert_eq!(listed(&ledger), []);
+    assert_eq!(codec::encode(&ledger.last_report(&client(0)).unwrap().report), bytes);
+}
+
+#[test]
 fn repeated_failure_keeps_its_number() {
     let mut ledger = at_version(cluster_version::RUNS);
     let first = RunRecord::new(None, run(1, Some(Cause::BEFORE_HOOK)));
@@ -102,8 +118,8 @@ fn history_never_makes_a_report_too_large() {
     report.more.set(100, &vec![0_u8; limits::REPORT_BYTES_MAX - 100]);
     let failures: Vec<_> = (0..40).map(|at| RunRecord::new(None, run(at, Some(Cause::OTHER)))).collect();
     let report = run_history::add_to_report(report, failures.clone());
-    check_report(&report).unwrap();
-    assert!(!report.runs().is_empty() && failures.ends_with(&report.runs()), "{}", codec::encode(&report).len());
+    check_new_report(&report).unwrap();
+    assert!(!report.runs.is_empty() && failures.ends_with(&report.runs), "{}", codec::encode(&report).len());
 }
 
 /// A 0.5.0 orchestrator applies the same entries, and must reach the same state.

@@ -55,17 +55,8 @@ impl Machine {
 
     /// Its entry in the list of clients.
     fn status(&self, hour: u64) -> ClientStatus {
-        let mut status = ClientStatus {
-            enrollment: self.ledger.enrollment(&client(0)).unwrap().clone(),
-            revoked: false,
-            connected: false,
-            snapshots: 0,
-            newest: None,
-            lease: None,
-            machines: Vec::new(),
-            more: Default::default(),
-        };
-        status.more.set(ClientStatus::HEALTH, &self.health(hour));
+        let mut status = ClientStatus { ..ClientStatus::new(self.ledger.enrollment(&client(0)).unwrap().clone()) };
+        status.health = Some(self.health(hour));
         status
     }
 }
@@ -91,7 +82,7 @@ fn coverage_counts_the_machines_with_a_snapshot_and_no_critical_issue() {
         FleetCoverage { protected: 2, total: 4, with_issues: 2, critical: 1, late: 1, blocked: 0, manual: 2 };
     assert_eq!(FleetCoverage::of(&clients), Some(expected));
 
-    clients[0].more = Default::default();
+    clients[0].health = None;
     assert_eq!(FleetCoverage::of(&clients), None, "a count that omits a machine would look too good");
 }
 

@@ -301,5 +301,5 @@ fn changed_retention(old: &ResolvedSettings, new: &ResolvedSettings) -> Vec<(Str
 
 /// The program and version in a client's last report.
 fn reported_agent(client: &ClientStatus) -> Option<String> {
-    Some(client.health()?.report?.1.agent)
+    Some(client.health.as_ref()?.report.as_ref()?.1.agent.clone())
 }

@@ -149,7 +149,7 @@ impl EffectivePolicy<'_> {
     fn quota_obstacles(&self) -> Vec<ChangeEffect> {
         let mut effects = Vec::new();
         if let Some(limit) = self.values.quota {
-            let is_reached = self.client.activity().map(|activity| activity.bytes >= limit);
+            let is_reached = self.client.activity.map(|activity| activity.bytes >= limit);
             effects.extend(BackupObstacle::Quota.effect(is_reached));
         }
         if let Some(limit) = self.values.domain_quota {

@@ -15,19 +15,14 @@ use crate::{policy::FieldChange, testing};
 /// A machine that stores 1,000 bytes, and has reported this version.
 pub(super) fn machine(version: Option<&str>, system: System) -> ClientStatus {
     let mut client = ClientStatus {
-        enrollment: testing::enrolled(1).enrollment(&testing::client(0)).unwrap().clone(),
-        revoked: false,
         connected: true,
         snapshots: 1,
-        newest: None,
-        lease: None,
-        machines: Vec::new(),
-        more: Default::default(),
+        ..ClientStatus::new(testing::enrolled(1).enrollment(&testing::client(0)).unwrap().clone())
     };
     let report = version.map(|version| ClientReport { agent: format!("nuthatch/{version}"), ..Default::default() });
-    let report = report.map(|report| (UnixMillis(1), report.with_system(system)));
-    client.more.set(ClientStatus::HEALTH, &Health { report, ..Health::default() });
-    client.more.set(ClientStatus::ACTIVITY, &Activity { bytes: 1000, ..Activity::default() });
+    let report = report.map(|report| (UnixMillis(1), ClientReport { system_code: system.code(), ..report }));
+    client.health = Some(Health { report, ..Health::default() });
+    client.activity = Some(Activity { bytes: 1000, ..Activity::default() });
     client
 }
 

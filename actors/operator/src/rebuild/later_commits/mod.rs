@@ -238,7 +238,7 @@ impl<'a> CommitScan<'a> {
             adopted: Vec::new(),
             more: Default::default(),
         };
-        self.candidates.entry(client).or_default().push(record.with_imported(body.original_time()));
+        self.candidates.entry(client).or_default().push(record.with_imported(body.original_time));
     }
 
     /// Turns the candidates that continue each client's chain into items.

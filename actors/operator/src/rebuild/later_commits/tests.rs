@@ -118,6 +118,14 @@ impl Shelf {
             ring: Blob(Vec::new()),
             own: 1,
             manifest: Blob(Vec::new()),
+            original_time: None,
+            coverage: Default::default(),
+            file_counts: None,
+            counts_across_rotations: false,
+            excluded: None,
+            requests_pin: false,
+            stored_key: None,
+            torn_paths: Default::default(),
             more: Default::default(),
         };
         let bytes = CommitObject::sign(&body, &client.signer);

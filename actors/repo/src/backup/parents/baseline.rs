@@ -91,7 +91,7 @@ impl ParentSnapshots {
                         if snapshot.commit.complete {
                             let not_stored = snapshot.manifest.not_stored();
                             baseline.cloud_counts = Some(CloudOnlyCounts { snapshot: parent.id, not_stored });
-                        } else if let Some(counts) = snapshot.commit.file_counts() {
+                        } else if let Some(counts) = snapshot.commit.file_counts {
                             baseline.encrypted_files = counts.encrypted;
                         }
                     }
@@ -114,7 +114,7 @@ impl ParentSnapshots {
 
 /// The time at which a snapshot's files were current.
 pub fn time_of_files(snapshot: &Snapshot) -> UnixMillis {
-    match snapshot.commit.original_time() {
+    match snapshot.commit.original_time {
         Some(taken_at) if snapshot.is_foreign() => taken_at,
         _ => snapshot.manifest.started,
     }

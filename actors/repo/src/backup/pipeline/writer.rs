@@ -498,16 +498,16 @@ impl WriterState {
             ring,
             own: keys.secrets.own.number,
             manifest: Blob(manifest),
+            original_time: import.map(|import| import.origin.taken_at),
+            coverage,
+            file_counts: import.is_none().then_some(file_counts),
+            counts_across_rotations: import.is_none() && keys.domain.generation > 0,
+            excluded,
+            requests_pin: import.is_some_and(|import| import.origin.is_pinned),
+            stored_key: keys.stored_key.clone(),
+            torn_paths: torn_paths::of_backup(keys, &problems, &self.predecessor.torn_paths),
             more: Extensions::default(),
-        }
-        .with_coverage(&coverage)
-        .with_torn_paths(&torn_paths::of_backup(keys, &problems, &self.predecessor.torn_paths))
-        .with_stored_key(keys.stored_key.as_ref())
-        .with_file_counts(import.is_none().then_some(file_counts))
-        .with_counts_across_rotations(import.is_none() && keys.domain.generation > 0)
-        .with_excluded(excluded.as_ref())
-        .with_pin_request(import.is_some_and(|import| import.origin.is_pinned))
-        .with_imported(import.map(|import| import.origin.taken_at));
+        };
 
         let bytes = Bytes::from(CommitObject::sign(&body, keys.signer()?));
         let name = upload::name_by_hash(&self.context, run.lease.id, bytes.clone()).await;

@@ -203,6 +203,14 @@ impl SnapshotWriter<'_> {
             ring: Blob::default(),
             own: self.author.own_secrets[0].number,
             manifest: Blob(manifest),
+            original_time: None,
+            coverage: Default::default(),
+            file_counts: None,
+            counts_across_rotations: false,
+            excluded: None,
+            requests_pin: false,
+            stored_key: None,
+            torn_paths: Default::default(),
             more: Default::default(),
         };
         let bytes = CommitObject::sign(&body, &self.author.signer);

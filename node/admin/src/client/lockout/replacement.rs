@@ -1,6 +1,6 @@
 //! The way in which a clean machine gets the files of one that is locked out.
 
-use control::{escrow::has_recovery_key, network::addresses};
+use control::network::addresses;
 use node_session::{advice::AdvisedCommand, command, session::OperatorSession};
 use protocol::{time::UnixMillis, wire::ClientStatus};
 
@@ -21,7 +21,7 @@ pub enum ReplacementRoute {
 
 /// Whether the kit may still be on the machine's disk.
 pub(super) fn is_kit_exposed(client: &ClientStatus) -> bool {
-    !client.custody().is_some_and(|custody| custody.kit_kept)
+    !client.custody.is_some_and(|custody| custody.kit_kept)
 }
 
 /// The warning for a machine that may have the only keys to its backups.
@@ -38,12 +38,12 @@ pub fn unsaved_kit_warning(client: &ClientStatus) -> Option<String> {
 impl ReplacementRoute {
     /// The route for an admin who may create recovery tokens.
     pub fn of(client: &ClientStatus) -> Self {
-        let has_escrow = client.custody().is_some_and(|custody| custody.escrow.is_some());
+        let has_escrow = client.custody.is_some_and(|custody| custody.escrow.is_some());
         if client.is_permanently_revoked() {
             Self::ReadOnly
         } else if !has_escrow {
             Self::Kit
-        } else if client.health().as_ref().is_some_and(has_recovery_key) {
+        } else if client.health.as_ref().is_some_and(|health| health.has_recovery_key) {
             Self::RecoveryKey
         } else {
             Self::Escrow

@@ -34,17 +34,8 @@ fn client(health: Health) -> ClientStatus {
         more: Default::default(),
     };
 
-    let mut status = ClientStatus {
-        enrollment,
-        revoked: false,
-        connected: false,
-        snapshots: 0,
-        newest: None,
-        lease: None,
-        machines: Vec::new(),
-        more: Default::default(),
-    };
-    status.more.set(ClientStatus::HEALTH, &Health { newest: Some(NOW), ..health });
+    let mut status = ClientStatus { ..ClientStatus::new(enrollment) };
+    status.health = Some(Health { newest: Some(NOW), ..health });
     status
 }
 
@@ -138,7 +129,7 @@ fn next_backup_is_never_in_the_past() {
 
 #[test]
 fn client_list_shows_the_age_of_the_copy_if_there_is_one() {
-    let list = |copied| list_text(&[client(Health::default().with_newest_copied(copied))], NOW);
+    let list = |copied| list_text(&[client(Health { newest_copied: copied, ..Health::default() })], NOW);
     assert!(!list(None).contains("COPIED"));
     assert!(list(Some(Some(UnixMillis(NOW.0 - 600_000)))).contains("10 minutes ago"));
 }

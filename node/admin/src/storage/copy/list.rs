@@ -139,8 +139,8 @@ impl LocationStateJson {
                 bytes_deleted: sweep.bytes,
                 problem: sweep.problem.clone(),
             }),
-            incomplete_snapshots: state.shortfall().map(|shortfall| shortfall.snapshots),
-            locked_until_ms: state.locks().and_then(|locks| locks.until).map(|until| until.0),
+            incomplete_snapshots: state.shortfall.map(|shortfall| shortfall.snapshots),
+            locked_until_ms: state.locks.and_then(|locks| locks.until).map(|until| until.0),
             read_ms: state.scrub.completed.map(|at| at.0),
             repaired: state.repairs.map_or(0, |repairs| repairs.total),
             deletion: delete_protection(state, settings).map(|protection| match protection {
@@ -269,12 +269,12 @@ fn ago(at: UnixMillis, now: UnixMillis) -> String {
 
 /// The damage of an incomplete copy, such as `1 damaged object, which 2 snapshots need`.
 pub(super) fn omission_text(state: &LocationState) -> String {
-    let recorded = state.damage().map(|damage| damage.keys().count() as u64 + damage.unlisted_objects);
+    let recorded = state.damage.as_ref().map(|damage| damage.keys().count() as u64 + damage.unlisted_objects);
     // The record also has objects that no snapshot needs any more.
     let counted = state.round.map(|round| round.damaged).filter(|damaged| *damaged > 0);
     let count = counted.or(recorded).unwrap_or_default();
     let objects = if count == 0 { "some data".to_owned() } else { human::counted(count, "damaged object") };
-    match state.shortfall().map(|shortfall| shortfall.snapshots) {
+    match state.shortfall.map(|shortfall| shortfall.snapshots) {
         Some(1) => format!("{objects}, which 1 snapshot needs"),
         Some(snapshots) => format!("{objects}, which {} need", human::counted(snapshots, "snapshot")),
         None => objects,

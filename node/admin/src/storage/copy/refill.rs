@@ -10,7 +10,7 @@ use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{
     ids::SnapshotId,
     record::{Location, Storage},
-    wire::{self, StorageHealth},
+    wire,
 };
 
 use super::local_disk::LocalCopyDisk;
@@ -68,7 +68,9 @@ async fn is_present(session: &OperatorSession, home: &Path, copy: &Location) -> 
         Ok(_) => {}
         Err(_) => return Ok(false),
     }
-    let storages = session.operator.call(wire::Status {}).await?.storages().unwrap_or_default();
+    let storages = session.operator.call(wire::Status {}).await?.storages.unwrap_or_default();
     let health = storages.iter().find(|health| health.repository == copy.storage.repository);
-    Ok(health.and_then(StorageHealth::answering_copies).is_none_or(|names| names.contains(&copy.storage.name)))
+    Ok(health
+        .and_then(|health| health.answering_copies.as_ref())
+        .is_none_or(|names| names.contains(&copy.storage.name)))
 }

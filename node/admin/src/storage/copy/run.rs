@@ -131,7 +131,7 @@ fn deleted_objects_note(settings: &LocationSettings, state: &LocationState, now:
     if state.sweep.as_ref()?.objects == 0 {
         return None;
     }
-    if let Some(status) = state.locks() {
+    if let Some(status) = state.locks {
         let until = human::time(locks::unlocked_by(&status, now));
         return Some(format!(
             "The bucket keeps them as old versions until they are removed there. Their locks prevent that until \
@@ -203,8 +203,8 @@ pub(in crate::storage) async fn follow_round(
     })?;
     // The leader starts the first round of a new copy by itself, so it may have ended before this request.
     let is_new = |at: UnixMillis| before.round.is_none_or(|round| round.began <= at);
-    if let Some(backups) = state.returned_backups().filter(|backups| is_new(backups.at)) {
-        let text = returned::text(name, &backups);
+    if let Some(backups) = state.returned_backups.as_ref().filter(|backups| is_new(backups.at)) {
+        let text = returned::text(name, backups);
         output.note(&format!("Warning: {} {} {}", escape_controls(&text), returned::CAUSE, returned::ADVICE));
     }
     let (storage, _) = super::fetch_location(session, name).await?;
@@ -249,7 +249,7 @@ mod tests {
         );
 
         let mut locked = swept(3);
-        locked.set_locks(&LockStatus { period_days: 30, until: Some(UnixMillis::of_day(121)) });
+        locked.locks = Some(LockStatus { period_days: 30, until: Some(UnixMillis::of_day(121)) });
         let text = deleted_objects_note(&bucket, &locked, now).unwrap();
         assert!(text.contains(&human::time(UnixMillis::of_day(130))), "{text}");
     }

@@ -241,7 +241,7 @@ pub(super) async fn measure_safely(
 
 /// Fails if the orchestrators' reports show that deleted objects may be needed again.
 pub fn check_roster_needs_no_trash(roster: &ClusterRoster, stops_at_damage: bool) -> Result<(), CliError> {
-    let issues: Vec<HealthIssue> = roster.statuses().flat_map(|(_, status)| status.health_issues()).collect();
+    let issues: Vec<HealthIssue> = roster.statuses().flat_map(|(_, status)| status.health_issues.clone()).collect();
     let suspect_counts: Vec<u64> = roster.statuses().map(|(_, status)| status.suspect_objects).collect();
     check_trash_is_unneeded(issues, &suspect_counts, stops_at_damage)
 }

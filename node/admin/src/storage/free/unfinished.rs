@@ -52,7 +52,7 @@ pub async fn find(
 
 impl UnfinishedBackupJson {
     fn new(client_name: String, status: Option<&ClientStatus>, partial: Option<&PartialSnapshots>) -> Self {
-        let progress = status.and_then(|status| status.health()?.running());
+        let progress = status.and_then(|status| status.health.as_ref()?.running);
         let wait = progress.and_then(|progress| progress.waits);
         Self {
             client_name,

@@ -89,7 +89,7 @@ fn choose_owner(
     output: CommandOutput,
 ) -> Result<(), CliError> {
     let was_company =
-        recovery.predecessor.status.custody().is_some_and(|custody| custody.ownership == Ownership::Company);
+        recovery.predecessor.status.custody.is_some_and(|custody| custody.ownership == Ownership::Company);
     let keeps_own_consent = ClientProfile::load_enrolled(&*env.disk).is_ok();
     if !was_company || keeps_own_consent || args.owner.is_some() {
         return Ok(());
@@ -139,7 +139,7 @@ fn preview_lines(recovery: &ClientRecovery, args: &RecoverArgs) -> Vec<String> {
 /// Points out what a thief of the old machine can still do.
 fn note_remaining_risks(recovery: &ClientRecovery, args: &RecoverArgs, output: CommandOutput) {
     // The old machine reported its own custody, so a thief may have forged it.
-    let custody = recovery.predecessor.status.custody().unwrap_or_default();
+    let custody = recovery.predecessor.status.custody.unwrap_or_default();
     if !args.new_kit {
         let when = if custody.kit_kept {
             "until `key check` was run there"

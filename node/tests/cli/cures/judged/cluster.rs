@@ -48,6 +48,12 @@ fn healthy(node: &Orchestrator) -> Node {
         suspect_objects: 0,
         time_ahead: None,
         clients_shared: 0,
+        health_issues: Vec::new(),
+        records_backed_up: None,
+        storages: None,
+        has_alert_target: None,
+        acknowledging_voters: None,
+        target_ids: None,
         more: Default::default(),
     };
     let inspection = Inspection {

@@ -95,7 +95,7 @@ pub fn an_upgrade_cures_the_issues_of_an_old_program() {
     let mut machine = Machine::new();
     machine.set_policy(&["upgrade=2.0.0"]);
     let failed = FailedUpgrade { version: "2.0.0".into(), cause: Cause::NOT_ALLOWED };
-    machine.back_up(|report| report.with_failed_upgrade(Some(failed)));
+    machine.back_up(|report| ClientReport { failed_upgrade: Some(failed), ..report });
     machine.cure(IssueKind::UpgradeFailed, "there by hand", Machine::upgrade);
 
     machine.back_up(|report| ClientReport { not_understood: 1, ..report });
@@ -107,10 +107,10 @@ pub fn a_flawless_backup_ends_the_issues_of_the_last_one() {
     let mut machine = Machine::new();
     let back_up = |machine: &mut Machine| machine.back_up(|report| report);
 
-    machine.back_up(|report| report.with_torn_files(TornFiles { by_policy: 1, named: 0 }));
+    machine.back_up(|report| ClientReport { torn_files: TornFiles { by_policy: 1, named: 0 }, ..report });
     machine.cure(IssueKind::Inconsistent, "stop the program that writes them", back_up);
 
-    machine.back_up(|report| report.with_cloud_only(3));
+    machine.back_up(|report| ClientReport { cloud_only_count: 3, ..report });
     machine.cure(IssueKind::CloudOnly, "available offline", back_up);
 
     // This is a note without advice.

@@ -11,7 +11,7 @@ use protocol::{
     ids::RepositoryId,
     record::Storage,
     replicated::{HealthIssue, IssueKind, Severity},
-    wire::{GetCopies, NodeStatus, StorageCopies, StorageHealth},
+    wire::{GetCopies, StorageCopies, StorageHealth},
 };
 use tokio::{
     sync::{Mutex, watch},
@@ -78,7 +78,7 @@ impl ClusterHealth {
         match super::run_health_checks(fleet).await {
             Ok((ClusterSurvey { roster, issues: cluster_issues, .. }, records)) => {
                 let statuses = roster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
-                let has_alert_target = statuses.filter_map(NodeStatus::has_alert_target).max();
+                let has_alert_target = statuses.filter_map(|status| status.has_alert_target).max();
                 let lacks_sheet = with_page_timeout(ClusterSheet::is_missing(&fleet.session)).await.unwrap_or(false);
                 let mut copies = Vec::new();
                 if cluster_issues.can_commit() {

@@ -86,13 +86,13 @@ impl ChosenMachine {
 
     /// Whether the machine has accepted its domain's recovery key, so that the fifteen words can replace it.
     pub(crate) fn has_recovery_key(&self) -> bool {
-        let has_accepted = self.client.custody().is_some_and(|custody| custody.escrow.is_some());
-        has_accepted && self.client.health().as_ref().is_some_and(control::escrow::has_recovery_key)
+        let has_accepted = self.client.custody.is_some_and(|custody| custody.escrow.is_some());
+        has_accepted && self.client.health.as_ref().is_some_and(|health| health.has_recovery_key)
     }
 
     /// The warning that the machine may have the only keys to its backups.
     pub(crate) fn kit_warning(&self) -> Option<MessageHtml> {
-        let needs_sudo = machine_needs_sudo(&self.client.health().unwrap_or_default());
+        let needs_sudo = machine_needs_sudo(&self.client.health.clone().unwrap_or_default());
         Some(MessageHtml::new(&machine_advice(&unsaved_kit_warning(&self.client)?, needs_sudo)))
     }
 

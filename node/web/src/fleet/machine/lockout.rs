@@ -90,7 +90,7 @@ impl LockoutPage {
         let preview = with_timeout(PREVIEW_TIMEOUT, lockout.preview(&fleet.session)).await?;
 
         self.steps = preview.steps;
-        let needs_sudo = machine_needs_sudo(&self.machine.client.health().unwrap_or_default());
+        let needs_sudo = machine_needs_sudo(&self.machine.client.health.clone().unwrap_or_default());
         self.warnings =
             preview.warnings.iter().map(|warning| MessageHtml::new(&machine_advice(warning, needs_sudo))).collect();
         self.exact_time = good_until.map(|time| time.to_string()).unwrap_or_default();

@@ -251,10 +251,10 @@ fn detail_rows(
         ("System", summary::system_name(client)),
         ("Version", report.map(|(_, report)| report.agent.clone())),
         ("Late after", health.overdue_secs.map(|seconds| human::rough_duration(seconds.saturating_mul(1000)))),
-        ("Silenced until", health.silence().map(|silence| human::time(silence.until))),
+        ("Silenced until", health.silence.as_ref().map(|silence| human::time(silence.until))),
         ("Domain", domain),
         ("Owner", Some(to_label(summary::owner_word(client)))),
-        ("Recovery", Some(to_label(custody::recovery_label(client.custody(), client.health().as_ref())))),
+        ("Recovery", Some(to_label(custody::recovery_label(client.custody, client.health.as_ref())))),
         ("Enrolled", Some(human::time(client.enrollment.at))),
         ("Id", Some(client.enrollment.client.short())),
     ];
@@ -346,8 +346,8 @@ pub(super) async fn show(
     let now = fleet.now();
     let machine = JudgedMachine::new(client);
     let is_busy = client.lease.is_some()
-        || machine.health.running().is_some()
-        || machine.health.restoring().is_some()
+        || machine.health.running.is_some()
+        || machine.health.restoring.is_some()
         || orders.iter().any(|order| order.is_awaited);
 
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_at()));
@@ -362,7 +362,7 @@ pub(super) async fn show(
     };
     render(&MachinePage {
         facts: machine.facts(now),
-        is_not_back: machine.health.is_awaited_since_rebuild(),
+        is_not_back: machine.health.is_awaited_since_rebuild,
         may_be_lost: machine.verdict.grade == HealthGrade::Late || (client.revoked && !client.is_permanently_revoked()),
         is_revoked: client.revoked,
         is_paused: machine.is_paused(now),

@@ -84,7 +84,7 @@ fn may_order_restore(page: &PageContext) -> bool {
 /// Completes the sentence "To order a restore from here," for a machine that has not said that it would obey.
 fn obstacle(health: &Health) -> Option<&'static str> {
     let Some((_, report)) = &health.report else { return Some("wait until the machine has reported.") };
-    Some(match report.restore_order_refusal() {
+    Some(match report.restore_order_refusal {
         Some(None) => return None,
         Some(Some(Cause::NOT_SELF_TESTED)) => "run `nuthatch self-test` on the machine.",
         Some(Some(_)) => {
@@ -118,7 +118,7 @@ impl OrderRestorePage {
         if snapshot.is_none() && !form.snapshot.is_empty() {
             return Err(PageError::not_found("this machine has no such snapshot"));
         }
-        let health = machine.client.health().unwrap_or_default();
+        let health = machine.client.health.clone().unwrap_or_default();
         let needs_sudo = machine_needs_sudo(&health);
         let has_hold = has_earlier_good_state(&snapshots);
         let good_snapshots = Moment::LastGood.snapshots(&snapshots);
@@ -146,7 +146,7 @@ impl OrderRestorePage {
             may_order: may_order_restore(&page) && !machine.client.revoked,
             obstacle: obstacle.map(|step| MessageHtml::new(&machine_advice(step, needs_sudo))),
             needs_sudo,
-            is_not_back: health.is_awaited_since_rebuild(),
+            is_not_back: health.is_awaited_since_rebuild,
             command,
             error: None,
             form,

@@ -68,7 +68,7 @@ pub(crate) async fn show(
     if may_be_replaced_by_household(&machine) && !is_server && !is_absent_server {
         page.require_household_unlock()?;
     }
-    let custody = machine.client.custody().unwrap_or_default();
+    let custody = machine.client.custody.unwrap_or_default();
     render(&RecoveryPage {
         offers_kit: !machine.client.is_permanently_revoked() && (custody.kit_kept || !machine.has_recovery_key()),
         is_server,

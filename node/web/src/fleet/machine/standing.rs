@@ -46,7 +46,7 @@ impl ProtectionGap {
             return Some(Self::NotBack);
         }
         let lacks_kit = health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit);
-        let has_other_key = client.custody().is_some_and(|custody| custody.escrow.is_some());
+        let has_other_key = client.custody.is_some_and(|custody| custody.escrow.is_some());
         (verdict.is_protected && lacks_kit && !has_other_key).then_some(Self::KeysUnsaved)
     }
 }
@@ -81,8 +81,10 @@ pub(crate) struct CurrentActivity {
 
 impl<'a> JudgedMachine<'a> {
     pub(crate) fn new(client: &'a ClientStatus) -> Self {
-        let health =
-            client.health().unwrap_or_else(|| Health { tags: summary::effective_tags(client), ..Health::default() });
+        let health = client
+            .health
+            .clone()
+            .unwrap_or_else(|| Health { tags: summary::effective_tags(client), ..Health::default() });
         let mut verdict = MachineVerdict::of_client(client);
         let gap = ProtectionGap::of(client, &health, &verdict);
         if gap.is_some() {
@@ -132,8 +134,8 @@ impl<'a> JudgedMachine<'a> {
     /// The machine's present activity, such as a backup that runs or waits, or a restore. Returns `None` if it is idle.
     fn current_activity(&self, now: UnixMillis) -> Option<CurrentActivity> {
         let text = activity::of_client(self.client, now)?;
-        let running = self.health.running();
-        let restoring = self.health.restoring();
+        let running = self.health.running;
+        let restoring = self.health.restoring;
         let is_running = match running {
             Some(backup) => backup.waits.is_none(),
             None => self.client.lease.is_some() || restoring.is_some(),
@@ -143,7 +145,7 @@ impl<'a> JudgedMachine<'a> {
 
     pub(crate) fn facts(&self, now: UnixMillis) -> MachineSummaryView {
         let verdict = &self.verdict;
-        let activity = self.client.activity();
+        let activity = self.client.activity;
         let last_check = self.client.last_passed_check();
         MachineSummaryView {
             id: self.client.enrollment.client.to_string(),
@@ -159,7 +161,7 @@ impl<'a> JudgedMachine<'a> {
             ),
             next_run: self.next_backup(now),
             current: self.current_activity(now),
-            newest_copied: self.health.newest_copied().map(|at| RelativeTime::or_placeholder(at, now, "not yet")),
+            newest_copied: self.health.newest_copied.map(|at| RelativeTime::or_placeholder(at, now, "not yet")),
             last_check: RelativeTime::or_placeholder(
                 last_check.as_ref().map(|passed| passed.at),
                 now,

@@ -175,7 +175,7 @@ impl OverviewQuery {
             "name" => {}
             "last" => machines.sort_by_key(|machine| machine.verdict.last_good.time()),
             "size" => {
-                machines.sort_by_cached_key(|machine| Reverse(machine.client.activity().map(|activity| activity.bytes)))
+                machines.sort_by_cached_key(|machine| Reverse(machine.client.activity.map(|activity| activity.bytes)))
             }
             _ => machines.sort_by_key(|machine| machine.verdict.grade),
         }
@@ -209,9 +209,8 @@ impl OverviewPage {
         let mut machines: Vec<JudgedMachine<'_>> = clients.iter().map(JudgedMachine::new).collect();
         let cluster_issues = cluster.map(|cluster| &cluster.cluster_issues);
         let (headline, tone) = fleet_headline(&machines, cluster_issues);
-        let awaited = machines
-            .iter()
-            .filter(|machine| machine.health.is_awaited_since_rebuild() && !machine.verdict.is_locked_out);
+        let awaited =
+            machines.iter().filter(|machine| machine.health.is_awaited_since_rebuild && !machine.verdict.is_locked_out);
         let not_back_count = awaited.clone().count();
         let not_back = awaited.take(NOT_BACK_MAX).map(|machine| machine.facts(now)).collect();
         let missing = missing::find(&page, clients, &machines, cluster);

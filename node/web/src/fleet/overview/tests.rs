@@ -29,16 +29,7 @@ fn client(name: &str, newest: Option<UnixMillis>, issue: Option<(&str, Severity)
         more: Default::default(),
     };
 
-    let mut status = ClientStatus {
-        enrollment,
-        revoked: false,
-        connected: false,
-        snapshots: 0,
-        newest,
-        lease: None,
-        machines: Vec::new(),
-        more: Default::default(),
-    };
+    let mut status = ClientStatus { newest, ..ClientStatus::new(enrollment) };
     let issue = issue.map(|(kind, severity)| HealthIssue {
         kind: kind.into(),
         severity,
@@ -46,7 +37,7 @@ fn client(name: &str, newest: Option<UnixMillis>, issue: Option<(&str, Severity)
         advice: String::new(),
     });
     let health = Health { newest, issues: Vec::from_iter(issue), ..Health::default() };
-    status.more.set(ClientStatus::HEALTH, &health);
+    status.health = Some(health);
     status
 }
 
@@ -120,8 +111,7 @@ fn the_headline_accounts_for_every_machine() {
 
 fn not_back(name: &str) -> ClientStatus {
     let mut status = client(name, Some(NOW), None);
-    let health = status.health().unwrap().with_awaited_since_rebuild(true);
-    status.more.set(ClientStatus::HEALTH, &health);
+    status.health.as_mut().unwrap().is_awaited_since_rebuild = true;
     status
 }
 
@@ -142,6 +132,11 @@ fn no_button_prunes_for_good_or_during_a_recovery() {
         is_full: false,
         copies: Vec::new(),
         issues: Vec::new(),
+        is_built_in: None,
+        standby_copies: None,
+        shortfalls: Default::default(),
+        locks: Default::default(),
+        answering_copies: None,
         more: Default::default(),
     };
     let cluster = ClusterHealth::default();
@@ -186,6 +181,11 @@ fn the_page_lists_once_what_is_missing_until_it_is_there() {
         is_full: false,
         copies: Vec::new(),
         issues: Vec::new(),
+        is_built_in: None,
+        standby_copies: None,
+        shortfalls: Default::default(),
+        locks: Default::default(),
+        answering_copies: None,
         more: Default::default(),
     };
     let mut cluster =
@@ -203,7 +203,7 @@ fn the_page_lists_once_what_is_missing_until_it_is_there() {
     cluster.storages[0].copies.push(("usb".into(), Some(NOW)));
     cluster.has_alert_target = Some(true);
     let mut ready = client("a", Some(NOW), None);
-    ready.set_passed_checks(&[PassedCheck { at: NOW, scope: None }]);
+    ready.kept_checks = Some(vec![PassedCheck { at: NOW, scope: None }]);
     assert!(!overview(&[ready], Some(&cluster)).render().unwrap().contains("Still missing"));
 }
 

@@ -62,10 +62,10 @@ pub(super) fn is_updating(copy: &LocationStatus) -> bool {
 impl CopyRow {
     /// `health` is `None` while it is being checked.
     pub(crate) fn all(storage: &StorageCopies, health: Option<&StorageHealth>, now: UnixMillis) -> Vec<Self> {
-        let answering = health.and_then(StorageHealth::answering_copies);
+        let answering = health.and_then(|health| health.answering_copies.as_ref());
         let row = |copy: &LocationStatus| {
             // The error of the last round lags behind the disk, so it is only the second choice.
-            let answers = answering.as_ref().map_or(copy.state.error.is_none(), |names| names.contains(&copy.name));
+            let answers = answering.map_or(copy.state.error.is_none(), |names| names.contains(&copy.name));
             let mut copy = copy.clone();
             // Only the health knows that a copy was emptied, so that its last round no longer counts.
             let is_unconfirmed = health.is_some_and(|health| health.copies.contains(&(copy.name.clone(), None)));

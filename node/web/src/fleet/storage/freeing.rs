@@ -70,20 +70,20 @@ pub(crate) fn prune_obstacle(
     schedule: Option<PruneOptions>,
     clients: &[ClientStatus],
 ) -> Option<PruneObstacle> {
-    let is_recovering = |health: Health| health.issues.iter().any(|issue| issue.kind == IssueKind::Recovering);
+    let is_recovering = |health: &Health| health.issues.iter().any(|issue| issue.kind == IssueKind::Recovering);
     if is_archive(&cluster.records, storage.repository) {
         Some(PruneObstacle::Archive)
     } else if cluster.has_wrongful_deletion {
         Some(PruneObstacle::WrongfulDeletion)
     } else if schedule.is_some_and(|schedule| schedule.irreversible) {
         Some(PruneObstacle::Irreversible)
-    } else if clients.iter().filter_map(ClientStatus::health).any(is_recovering) {
+    } else if clients.iter().filter_map(|client| client.health.as_ref()).any(is_recovering) {
         Some(PruneObstacle::UnfinishedRecovery)
     } else if schedule.is_some() {
         None
-    } else if clients.iter().filter_map(ClientStatus::health).any(|health| health.is_awaited_since_rebuild()) {
+    } else if clients.iter().filter_map(|client| client.health.as_ref()).any(|health| health.is_awaited_since_rebuild) {
         Some(PruneObstacle::MachinesNotBack)
-    } else if storage.is_built_in() {
+    } else if storage.is_built_in == Some(true) {
         None
     } else {
         Some(PruneObstacle::UnknownDelay)
@@ -228,7 +228,7 @@ pub(crate) async fn show(
         usage,
         state,
         stops,
-        has_trash: health.is_some_and(StorageHealth::is_built_in),
+        has_trash: health.is_some_and(|health| health.is_built_in == Some(true)),
         command: page.operator_command("storage free").arg(&storage.name),
         page,
     })
@@ -290,7 +290,7 @@ pub(crate) async fn submit(
     operator.order_prune(repository, PruneAction::Run(options)).await?;
     let command = page.operator_command("storage prune").arg(&storage.name).flag("--now");
     let command = command.option("--max-unused", options.max_unused.to_string());
-    let text = if health.is_built_in() {
+    let text = if health.is_built_in == Some(true) {
         "Started a prune. Its space returns in 14 days, or when storage free --yes empties the trash."
     } else {
         "Started a prune. Its space returns when the bucket removes the old versions."

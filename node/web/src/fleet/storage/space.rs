@@ -25,9 +25,9 @@ pub(crate) struct SpaceGauge {
 
 impl SpaceGauge {
     pub(crate) fn new(storage: &StorageHealth, now: UnixMillis) -> Self {
-        let locked = storage.locks().into_iter();
+        let locked = storage.locks.iter();
         Self {
-            locks: locked.map(|(name, status)| locks::sentence(&safe_text(&name), &status, now, human::time)).collect(),
+            locks: locked.map(|(name, status)| locks::sentence(&safe_text(name), status, now, human::time)).collect(),
             tone: space::severity(storage).map_or("info", severity_tone),
             figure: match storage.space {
                 _ if storage.is_full => "Full".into(),

@@ -3,7 +3,6 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use askama::Template;
-use control::health::verdict::is_locked_out;
 use node_host::human;
 use protocol::{
     ids::{ClientId, RepositoryId},
@@ -101,8 +100,8 @@ async fn fetch_usage(
     for reported in with_page_timeout(operator.report(ReportPeriod { from, until })).await?.machines.items {
         // A backup that fills the disk never finishes, so its uploads count too.
         let health = reported.health.unwrap_or_default();
-        let running = health.running();
-        let is_paused = !is_locked_out(&health) && health.issues.iter().any(|issue| issue.kind == IssueKind::Paused);
+        let running = health.running;
+        let is_paused = !health.is_locked_out && health.issues.iter().any(|issue| issue.kind == IssueKind::Paused);
         let added = reported.bytes_added.max(running.map_or(0, |backup| backup.uploaded));
         if is_only_storage && (reported.bytes > 0 || added > 0 || is_paused) {
             let usage = machines.entry(reported.client).or_default();

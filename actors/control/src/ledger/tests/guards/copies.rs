@@ -127,7 +127,7 @@ fn copy_is_incomplete_while_it_lacks_a_listed_snapshot() {
     site.attest_damage(&[4], false);
     assert!(is_incomplete(&state(&site)));
     assert_eq!(complete_as_of(&state(&site)), None);
-    let shortfall = state(&site).shortfall().unwrap();
+    let shortfall = state(&site).shortfall.unwrap();
     assert_eq!((shortfall.snapshots, shortfall.curable, shortfall.complete_until), (2, 1, site.snapshot(2).at));
 }
 

@@ -114,7 +114,7 @@ fn copy_is_incomplete_once_an_original_is_purged_without_it() {
     let mut site = half_copied();
     let lacking = |site: &Site| {
         let storages = crate::copies::location_statuses(&site.records, &site.ledger);
-        Vec::from_iter(storages[0].copies.iter().map(|copy| copy.state.shortfall().unwrap().snapshots))
+        Vec::from_iter(storages[0].copies.iter().map(|copy| copy.state.shortfall.unwrap().snapshots))
     };
     assert_eq!(lacking(&site), [0, 0]);
     site.set_states("X-");

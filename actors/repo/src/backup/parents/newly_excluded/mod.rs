@@ -44,7 +44,7 @@ impl LastCompleteSnapshot {
     pub fn new(snapshot: Option<Box<Snapshot>>, rules: &BackupRules) -> Self {
         let Some(snapshot) = snapshot else { return Self::default() };
         let excluded_files = snapshot.manifest.excluded_files();
-        let torn_paths = snapshot.commit.torn_paths();
+        let torn_paths = snapshot.commit.torn_paths.clone();
         let changed = match rules.policy_revision {
             Some(revision) if !rules.match_manifest(&snapshot.manifest) => Some((snapshot, revision)),
             _ => None,
@@ -89,7 +89,7 @@ impl LastCompleteSnapshot {
 
 /// The mount points that a snapshot's coverage names, each with its digest.
 fn mount_points_with_digests(context: &RepoContext, snapshot: &Snapshot) -> Vec<(PathBuf, u64)> {
-    let mounted_digests = snapshot.commit.coverage().mounted;
+    let mounted_digests = snapshot.commit.coverage.mounted.clone();
     let volumes = snapshot.manifest.volumes.iter().map(|path| PathBuf::from(paths::to_os_string(path)));
     let with_digests = volumes.map(|path| {
         let digest = coverage_digest(&context.keys, &path);

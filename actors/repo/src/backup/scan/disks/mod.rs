@@ -45,11 +45,11 @@ impl ExpectedDisks {
     /// Takes from an earlier backup of the series the paths that it missed, and the mount points that this one should
     /// find again. The latter apply only if that backup was complete and had the same exclusions.
     pub fn expect_from(&mut self, parent: &Snapshot, keys: &RepoKeys, rules: &BackupRules) {
-        self.missing_before.extend(parent.commit.coverage().emptied);
+        self.missing_before.extend(parent.commit.coverage.emptied.clone());
         if !parent.commit.complete {
             return;
         }
-        let mounted_digests = parent.commit.coverage().mounted;
+        let mounted_digests = parent.commit.coverage.mounted.clone();
         let volume_paths = parent.manifest.volumes.iter().map(|path| PathBuf::from(paths::to_os_string(path)));
         let mount_points: BTreeSet<PathBuf> =
             volume_paths.filter(|path| mounted_digests.contains(&digest(keys, path))).collect();

@@ -63,7 +63,7 @@ impl KnownMachines {
                 .filter(|client| client.connected)
                 .map(|client| client.enrollment.client)
                 .collect(),
-            machines: usable.map(|client| (client.enrollment.clone(), client.custody())).collect(),
+            machines: usable.map(|client| (client.enrollment.clone(), client.custody)).collect(),
             policies: session.operator.policies().await?.1,
             hosts: session.operator.keyset().await?.1.orchestrators.into_iter().map(|node| node.name).collect(),
         })

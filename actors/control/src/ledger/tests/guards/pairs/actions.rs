@@ -206,14 +206,9 @@ fn retention_changes(scene: &Scene, policies: [Policies; 2]) -> Vec<RetentionCha
     }
 
     let machine = ClientStatus {
-        enrollment: scene.site.ledger.enrollment(&client(0)).unwrap().clone(),
-        revoked: false,
         connected: true,
         snapshots: scene.site.ledger.snapshots_count(&client(0)) as u64,
-        newest: None,
-        lease: None,
-        machines: Vec::new(),
-        more: Default::default(),
+        ..ClientStatus::new(scene.site.ledger.enrollment(&client(0)).unwrap().clone())
     };
     let fleet = FleetFacts {
         clients: &[machine],

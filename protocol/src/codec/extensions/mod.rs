@@ -2,12 +2,20 @@
 //!
 //! Invariant: a reader must refuse a value with an unknown odd (critical) tag, and may skip an unknown even tag. No
 //! extension depends on where its value is stored, so it can be copied with the value.
+//!
+//! A structure that derives [`Extensible`] has its extensions as ordinary fields; `field` has their encoding.
 
+mod field;
+#[cfg(test)]
+mod field_tests;
+
+pub(crate) use protocol_derive::Extensible;
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{DeserializeOwned, Error as _},
 };
 
+pub(crate) use self::field::FieldCodec;
 use super::{DecodeError, at_most, blob::Blob};
 
 const COUNT_MAX: usize = 64;
@@ -66,9 +74,13 @@ impl Extensions {
 
     /// Adds or replaces an extension.
     pub fn set<T: Serialize>(&mut self, tag: u32, value: &T) {
+        self.insert(tag, super::encode(value));
+    }
+
+    fn insert(&mut self, tag: u32, body: Vec<u8>) {
         self.remove(tag);
         let at = self.0.partition_point(|extension| extension.tag < tag);
-        self.0.insert(at, Extension { tag, body: Blob(super::encode(value)) });
+        self.0.insert(at, Extension { tag, body: Blob(body) });
     }
 
     /// Removes an extension.
