@@ -48,8 +48,8 @@ async fn large_busy_file_is_read_once_and_its_restore_warns() {
     let now = (world.context.clock.now().0 / 1000).cast_signed();
     // The file is never seen to pause, because its change time lies behind all rounds.
     world.files.change("/src/database", |metadata| metadata.ctime.secs = now + 50);
-    let write = Happening::Runs(|files| files.change("/src/database", |metadata| metadata.mtime.secs += 1));
-    world.files.when_read("/src/database", u32::MAX, write);
+    let files = world.files.clone();
+    world.files.on_call(move |_, _| files.change("/src/database", |metadata| metadata.mtime.secs += 1));
     assert_eq!(world.backup(&["/src"]).await.problems.count, 1);
     assert_eq!(world.files.opens(), 2);
     let torn = world.restore(Some("/src"), "/all").await.unwrap().torn_files;
@@ -107,11 +107,12 @@ async fn commit_names_a_torn_file_until_it_is_read_consistently() {
         world.files.deny(&path);
     }
     world.files.write("/src/image", "text");
-    world.files.when_read("/src/image", 3, Happening::Touched);
+    world.files.when_read("/src/image", u32::MAX, Happening::Touched);
     let (count, paths) = back_up_torn(&mut world).await;
     assert_eq!(count, 1);
     assert!(matches!(&paths, TornPaths::Listed(digests) if digests.len() == 1), "{paths:?}");
 
+    world.files.when_read("/src/image", 0, Happening::Touched);
     assert_eq!(back_up_torn(&mut world).await, (0, TornPaths::default()));
 }
 
@@ -119,7 +120,7 @@ async fn commit_names_a_torn_file_until_it_is_read_consistently() {
 async fn torn_file_that_becomes_unreadable_stays_torn() {
     let mut world = World::new();
     world.files.write("/src/image", "text");
-    world.files.when_read("/src/image", 3, Happening::Touched);
+    world.files.when_read("/src/image", u32::MAX, Happening::Touched);
     let (_, paths) = back_up_torn(&mut world).await;
     assert!(!paths.is_empty());
 

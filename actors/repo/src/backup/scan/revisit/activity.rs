@@ -67,7 +67,7 @@ impl Activity {
 
     /// Whether data may have left a file: anything has changed besides logs and files that are consistent by themselves.
     pub fn may_have_moved_data(&self) -> bool {
-        !self.has_quiet_names() || self.rewritten_files > 0 || self.has_torn_file
+        !self.has_quiet_names() || self.rewritten_files > 0
     }
 
     /// Whether the stored state is one that the directories had, except for the lengths of logs. That holds if nothing

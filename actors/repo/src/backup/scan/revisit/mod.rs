@@ -233,7 +233,6 @@ impl Revisits {
             if !self.schedule.has_run_out() {
                 self.pending.extend(group);
             } else if !is_settled {
-                // A torn file has a problem of its own.
                 let is_busy =
                     |id: &DirectoryId| activities[id].may_have_moved_data() || activities[id].has_outdated_file;
                 self.unsettled.extend(group.into_iter().filter(is_busy));

@@ -141,6 +141,11 @@ impl DirectoryVisit {
         }
 
         for (name, reading) in &mut self.entries {
+            // A torn file has a problem of its own, and says nothing about the others.
+            if reading.is_torn {
+                activity.has_torn_file = true;
+                continue;
+            }
             let database = database_of(&name.0);
             let mut pattern = if database.is_some() { WritePattern::SelfConsistent } else { reading.pattern };
             match paths::to_entry_name(name).and_then(|name| Ok((name, directory.stat(name)?))) {
@@ -164,7 +169,6 @@ impl DirectoryVisit {
                 }
             }
 
-            activity.has_torn_file |= reading.is_torn;
             activity.has_outdated_file |= reading.is_outdated;
             activity.has_stale_file |= reading.is_stale && pattern == WritePattern::Rewritten;
             activity.has_changed_file |= reading.has_changed || reading.is_stale;

@@ -27,7 +27,7 @@ use crate::backup::{
             BetweenRounds,
             earlier::{EarlierVersion, ReplacedEntry},
             missing::Identity,
-            tree::DirectoryId,
+            tree::{DirectoryId, Stamp},
             visit::{DirectoryVisit, EntryReading, WritePattern},
         },
         xattrs_memory_bytes,
@@ -236,9 +236,10 @@ impl SourceScanner {
         }
 
         // Each failed reading uploads the chunks that have changed, so a file that has been too busy must pause first.
-        let was_busy = was_torn || previous.is_some_and(|reading| reading.is_stale);
-        let must_pause =
-            was_busy && metadata.len > BUSY_REREAD_BYTES_MAX && self.revisits.has_changed_during_round(metadata);
+        let was_busy = was_torn || previous.as_ref().is_some_and(|reading| reading.is_stale);
+        let is_busy = previous.is_none_or(|reading| reading.stamp != Stamp::of(metadata))
+            && self.revisits.has_changed_during_round(metadata);
+        let must_pause = was_busy && is_busy && metadata.len > BUSY_REREAD_BYTES_MAX;
         let is_affordable = self.revisits.schedule.can_afford_reread(metadata.len);
         if !must_pause && (is_affordable || is_owed_reading) && self.revisits.matters(path) {
             self.revisits.schedule.charge_reread(metadata.len);
