@@ -155,6 +155,11 @@ impl DataDir {
         Some(Self { role, owns_all_entries: role.owns_all_entries && is_private })
     }
 
+    /// Whether it is that of a built-in storage, as a copy on a disk is too.
+    pub fn is_storage(self) -> bool {
+        self.role.companions.contains(&"buckets")
+    }
+
     /// Whether backups leave out an entry.
     pub fn is_left_out_of_backups(self, name: &OsStr) -> bool {
         self.owns_all_entries || self.role.key_files.iter().any(|key| name == *key)

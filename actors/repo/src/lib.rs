@@ -94,6 +94,7 @@ pub use backup::{
     DryRunListener, DryRunOutcome, EntrySource, FsSnapshotFiles, FsSnapshotPlan, ImportEntry, ImportKind,
     ImportMetadata, ImportOrigin, NoPackJournal, PackJournal, ProtectedDirs, SkeletonShape, StoredPack,
     SuspendedSizeEstimate, UnreadDataCounts, backup, dry_run, estimate_size, from_kopia_pattern, is_unnamed_snapshot,
+    measure_size,
 };
 pub use chunker::ChunkCutter;
 pub use contains::{PathSearch, search_path};

@@ -1,12 +1,19 @@
 //! The file system calls of macOS that rustix lacks.
 
 use std::{
-    ffi::{CStr, c_int},
+    ffi::{CStr, OsString, c_int},
     io,
-    os::fd::{AsRawFd as _, BorrowedFd},
+    os::{
+        fd::{AsRawFd as _, BorrowedFd},
+        unix::ffi::OsStringExt as _,
+    },
+    path::PathBuf,
 };
 
-pub use libc::{MNT_IGNORE_OWNERSHIP, MNT_LOCAL, O_SEARCH, O_SYMLINK};
+pub use libc::{MNT_DONTBROWSE, MNT_IGNORE_OWNERSHIP, MNT_LOCAL, MNT_RDONLY, O_SEARCH, O_SYMLINK};
+
+/// The flag of <sys/mount.h> for a volume that can be unplugged or ejected.
+pub const MNT_REMOVABLE: c_int = 0x200;
 
 // SAFETY: These are the declarations of <sys/resource.h> and <unistd.h>. Both functions take only integers.
 unsafe extern "C" {
@@ -47,4 +54,21 @@ pub fn set_flags(fd: BorrowedFd<'_>, flags: u32) -> io::Result<()> {
 pub fn create_fifo(directory: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     // SAFETY: The descriptor is open, and the name ends with NUL.
     check(unsafe { libc::mkfifoat(directory.as_raw_fd(), name.as_ptr(), 0o600) })
+}
+
+/// The mount points with their flags, from the kernel's cache, so that a server that hangs does not block.
+pub fn mounts() -> Vec<(PathBuf, u32)> {
+    const MOUNTS_MAX: usize = 1024;
+    let mut table = Vec::<libc::statfs>::with_capacity(MOUNTS_MAX);
+    let bytes = (MOUNTS_MAX * size_of::<libc::statfs>()) as c_int;
+    // SAFETY: The call writes at most `bytes`, and returns the number of entries that it has filled.
+    unsafe {
+        let count = libc::getfsstat(table.as_mut_ptr(), bytes, libc::MNT_NOWAIT);
+        table.set_len(usize::try_from(count).unwrap_or(0).min(MOUNTS_MAX));
+    }
+    let point = |entry: &libc::statfs| {
+        let name = entry.f_mntonname.iter().take_while(|byte| **byte != 0).map(|byte| byte.cast_unsigned());
+        PathBuf::from(OsString::from_vec(name.collect()))
+    };
+    table.iter().map(|entry| (point(entry), entry.f_flags)).collect()
 }

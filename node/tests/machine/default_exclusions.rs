@@ -152,6 +152,43 @@ async fn linux_excludes_layers_and_keeps_volumes() {
 }
 
 #[tokio::test]
+async fn linux_keeps_the_writable_layers_of_containers() {
+    let containerd = "/var/lib/containerd/io.containerd.snapshotter.v1.overlayfs/snapshots";
+    let kept = [
+        "/home/ada/.local/share/containers/storage/vfs/dir/box/thesis".to_owned(),
+        "/srv/podman/overlay/box/diff/thesis".into(),
+        format!("{containerd}/2/fs/thesis"),
+        "/var/lib/docker/overlay2/box/diff/thesis".into(),
+    ];
+    let world = &mut machine(&[
+        &Vec::from_iter(kept.iter().map(String::as_str)),
+        &[
+            "/home/ada/.local/share/containers/storage/vfs/dir/image/thesis",
+            "/srv/podman/overlay/box/merged/thesis",
+            "/srv/podman/overlay/image/diff/thesis",
+            "/var/lib/containerd/io.containerd.metadata.v1.bolt/meta.db",
+            &format!("{containerd}/1/fs/thesis"),
+            &format!("{containerd}/2/work/work/"),
+            "/var/lib/docker/overlay2/box-init/diff/thesis",
+            "/var/lib/docker/volumes/",
+        ],
+    ]);
+    world.files.write("/var/lib/docker/image/overlay2/layerdb/mounts/1f/mount-id", "box");
+    for (root, driver) in [("/srv/podman", "overlay"), ("/home/ada/.local/share/containers/storage", "vfs")] {
+        let index = r#"[{"id":"1f","layer":"box","metadata":"{\"layer\":\"image\"}"},{"layer":"../.."}]"#;
+        world.files.write(format!("{root}/{driver}-containers/containers.json"), index);
+        world.files.write(format!("{root}/{driver}-layers/layers.lock"), "x");
+        world.files.write(format!("{root}/storage.lock"), "x");
+    }
+
+    for (changes, count) in [(&[][..], 4), (&["exclude+=/var/lib/docker/overlay2/*"], 3)] {
+        let mut stored = stored(world, System::Linux, &["/home", "/srv", "/var"], changes).await;
+        stored.retain(|path| path.ends_with("thesis"));
+        assert_eq!(stored, kept[..count], "{changes:?}");
+    }
+}
+
+#[tokio::test]
 async fn windows_excludes_caches_and_keeps_folders_with_similar_names() {
     let kept = [
         "AppData/Local/Google/Chrome/User Data/Default/Bookmarks",

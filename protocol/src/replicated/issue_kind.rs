@@ -94,6 +94,8 @@ kinds! {
     Policy = "policy",
     /// A machine backs up less since the cluster went back to older policies.
     PolicyLost = "policy_lost",
+    /// A new disk of a machine is not backed up, because it does not fit the storage.
+    DiskWaiting = "disk_waiting",
     /// A machine's scheduled runs are paused.
     Paused = "paused",
     /// The alerts about a machine are silenced.

@@ -31,6 +31,7 @@ mod runs;
 mod share;
 mod snapshot;
 mod torn;
+mod waiting_disks;
 
 pub use self::{
     alert::{Alert, AlertChange, Condition, HealthIssue, Severity},
@@ -64,4 +65,5 @@ pub use self::{
     share::{Offer, Share},
     snapshot::SnapshotRecord,
     torn::TornFiles,
+    waiting_disks::WaitingDisks,
 };

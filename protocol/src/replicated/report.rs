@@ -1,6 +1,7 @@
 //! Client reports about their runs.
 //!
 //! Invariant: reports hold only codes and counts. File names stay on the client, or are encrypted to an order's author.
+//! The one exception is the mount point or top-level folder in `WaitingDisks`.
 
 use serde::{Deserialize, Serialize};
 

@@ -226,8 +226,13 @@ impl Client {
             }
             if request.sources.is_empty() {
                 let layers = policy.layers_for_run(&request.job, &request.overrides);
-                let sources =
+                let mut sources =
                     find_sources(&self.env, configuration, &layers, progress, &cancel).await.map_err(with_cause)?;
+                let deferral = self.defer_large_disks(configuration, &request, &mut sources, progress, &cancel);
+                let found = Box::pin(deferral).await.map_err(with_cause)?;
+                if request.job.is_main() && request.overrides.is_empty() {
+                    Box::pin(found.save(&self.env)).await;
+                }
                 snapshots.host_files.clone_from(&sources.host_files);
                 let missing = sources.missing_reasons.clone();
                 sources.apply_to(&mut request).map_err(|error| (Cause::SOURCE_MISSING, error))?;

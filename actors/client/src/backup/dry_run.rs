@@ -36,7 +36,8 @@ impl Client {
         let mut host_files = None;
         if request.sources.is_empty() {
             let layers = configuration.policy.layers_for_run(&request.job, &request.overrides);
-            let sources = find_sources(&self.env, &configuration, &layers, &progress, &cancel).await?;
+            let mut sources = find_sources(&self.env, &configuration, &layers, &progress, &cancel).await?;
+            Box::pin(self.defer_large_disks(&configuration, &request, &mut sources, &progress, &cancel)).await?;
             host_files.clone_from(&sources.host_files);
             failures.extend(sources.missing_reasons.iter().map(|reason| (Cause::SOURCE_MISSING, reason.clone())));
             sources.apply_to(&mut request)?;

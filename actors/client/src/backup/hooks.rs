@@ -106,6 +106,7 @@ pub(super) async fn run_before(
     let others = policy.jobs().into_iter().filter(|other| other.name != job.name);
     let mut sources = job.layers.resolve().texts("sources");
     sources.extend(others.flat_map(|other| other.layers.resolve().texts("sources")));
+    sources.extend(cancel.run_until_cancelled(super::sources::found_paths(env, policy)).await.unwrap_or_default());
     let sources = sources.join("\n");
     let mut variables = vec![job_variable(&job.name)];
     if sources.len() <= SOURCES_BYTES_MAX {

@@ -29,7 +29,9 @@ impl PolicyChange {
         let has_policy_sources = request.rules.series_names.is_some();
         let policy_sources =
             |layers: &PolicyLayers| -> BTreeSet<PathBuf> { layers.resolve().values().sources.into_iter().collect() };
-        if has_policy_sources && policy_sources(before) != policy_sources(after) {
+        let has_other_sources =
+            policy_sources(before) != policy_sources(after) || before.discovery() != after.discovery();
+        if has_policy_sources && has_other_sources {
             return Some(Self::Sources);
         }
 

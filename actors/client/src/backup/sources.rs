@@ -1,11 +1,11 @@
 //! Resolves a policy's sources on this machine: links, wildcards, devices and missing paths.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use control::policy::{PolicyLayers, SettingOrigin, shown_value};
 use env::{
     Env, Files,
-    files::{Kind, Metadata},
+    files::{Kind, Metadata, Mount},
 };
 use protocol::{
     path::{Component, OsString, Path, PathBuf},
@@ -14,8 +14,14 @@ use protocol::{
 };
 use repo::{BackupRules, ProtectedDirs, RepoError, RunProgress, SourceWildcard};
 
-use super::request::BackupRequest;
-use crate::policy::{is_device_name, path_rules};
+use super::{
+    discovery::{Findings, SourceSearch},
+    request::BackupRequest,
+};
+use crate::{
+    policy::{is_device_name, path_rules},
+    state::formats::FoundSources,
+};
 
 /// Links that are followed from a source.
 const LINKS_MAX: usize = 8;
@@ -42,6 +48,12 @@ pub(crate) struct ResolvedSources {
     /// The policy's exclusions.
     path_rules: Vec<(PathBuf, BackupRules)>,
     system: System,
+    /// The result of the search for further default sources.
+    pub(super) findings: Findings,
+    /// The rules that the search has applied.
+    pub(super) search_rules: BackupRules,
+    /// The found paths that do not fit the storage.
+    pub(super) waiting: Vec<PathBuf>,
 }
 
 impl ResolvedSources {
@@ -58,13 +70,27 @@ impl ResolvedSources {
         if let Some(warning) = env.host.missed_mounts_warning() {
             progress.warn(warning);
         }
-        let sources = Self::resolve(&**host_files.as_ref().unwrap_or(&env.files), layers, protected, progress);
+        let files = &**host_files.as_ref().unwrap_or(&env.files);
+        let former_disks = FoundSources::load(env).disks.iter().map(PathBuf::from).collect();
+        let sources = Self::resolve_with_mounts(files, files.mounts(), &former_disks, layers, protected, progress);
         Self { host_files, ..sources }
     }
 
     /// Resolves the sources. Blocks.
     pub fn resolve(
         files: &dyn Files,
+        layers: &PolicyLayers,
+        protected: &ProtectedDirs,
+        progress: &RunProgress,
+    ) -> Self {
+        Self::resolve_with_mounts(files, files.mounts(), &BTreeSet::new(), layers, protected, progress)
+    }
+
+    /// Resolves the sources, and searches a machine with these mounts for the rest of the default sources. Blocks.
+    pub(super) fn resolve_with_mounts(
+        files: &dyn Files,
+        mounts: Option<Vec<Mount>>,
+        former_disks: &BTreeSet<PathBuf>,
         layers: &PolicyLayers,
         protected: &ProtectedDirs,
         progress: &RunProgress,
@@ -80,9 +106,33 @@ impl ResolvedSources {
             ));
         }
 
+        let mut listed = Vec::new();
+        let mut named = Vec::new();
         for item in resolved.items("sources") {
             let is_default = item.origin == SettingOrigin::Default;
+            let count_before = sources.existing.len();
             sources.add_source(files, &item.text, is_default, protected, progress);
+            let of_origin = if is_default { &mut listed } else { &mut named };
+            of_origin.extend_from_slice(&sources.existing[count_before..]);
+        }
+        if let Some((scope, mounts)) = layers.discovery().zip(mounts) {
+            // As patterns they are in the manifest, so retention does not take a newly skipped path for a loss.
+            for (_, section) in &mut sources.path_rules {
+                section.patterns.splice(0..0, scope.patterns());
+            }
+            sources.search_rules = sources.exclusion_rules(protected);
+            progress.record_access(Some(Path::new("/")));
+            let rules = &sources.search_rules;
+            let search = SourceSearch {
+                files,
+                mounts: &mounts,
+                scope: &scope,
+                listed: &listed,
+                named: &named,
+                former_disks,
+                rules,
+            };
+            sources.findings = search.run();
         }
         progress.record_access(None);
         sources.existing.sort();
@@ -145,7 +195,7 @@ impl ResolvedSources {
     }
 
     /// Makes them the sources of a request, with the policy's exclusions. Fails if there are none.
-    pub fn apply_to(self, request: &mut BackupRequest) -> Result<(), RepoError> {
+    pub fn apply_to(mut self, request: &mut BackupRequest) -> Result<(), RepoError> {
         let layers = vec![(Selector::Cluster, request.overrides.clone())];
         let overrides = PolicyLayers { layers, system: self.system, ..PolicyLayers::default() }.resolve();
         if let Some(source) = overrides.foreign_sources.first() {
@@ -154,6 +204,7 @@ impl ResolvedSources {
                 shown_value(&source.text)
             )));
         }
+        request.rules.found_sources = self.add_found();
         if self.existing.is_empty() {
             let why =
                 format!("none of the policy's sources exists on this machine: {}", self.missing_reasons.join("; "));
@@ -164,8 +215,37 @@ impl ResolvedSources {
         request.rules.aliases = self.aliases;
         request.rules.device_sources = self.devices;
         request.rules.missing_sources = self.missing_paths;
+        request.rules.rejected_paths = self.findings.rejected;
+        request.rules.waiting_paths = self.waiting;
         request.rules.series_names = Some(self.series_names);
         Ok(())
+    }
+
+    /// Adds the found paths that do not wait, and that the walk does not reach from another source. Returns them.
+    fn add_found(&mut self) -> Vec<PathBuf> {
+        let mut added = Vec::new();
+        for found in self.findings.found.iter().filter(|found| !self.waiting.contains(&found.path)) {
+            let is_barrier = |path: &Path| {
+                self.findings.rejected.contains_key(path) || self.waiting.iter().any(|waiting| waiting == path)
+            };
+            let mut on_the_way = found.path.ancestors().take_while(|ancestor| !is_barrier(ancestor));
+            if !on_the_way.any(|ancestor| self.existing.iter().any(|source| source == ancestor)) {
+                self.existing.push(found.path.clone());
+                added.push(found.path.clone());
+            }
+        }
+        self.existing.sort();
+        added
+    }
+
+    /// The rules by which a path that nobody has named can be excluded.
+    fn exclusion_rules(&self, protected: &ProtectedDirs) -> BackupRules {
+        BackupRules {
+            path_rules: self.path_rules.clone(),
+            protected_dirs: protected.clone(),
+            ignores_case: self.system.ignores_case(),
+            ..BackupRules::default()
+        }
     }
 
     /// Adds a source, and has it read if it is a block device.
@@ -211,12 +291,7 @@ impl ResolvedSources {
         for error in &expansion.errors {
             self.add_missing(written, format!("{}: {error}", shown_value(text)));
         }
-        let rules = BackupRules {
-            path_rules: self.path_rules.clone(),
-            protected_dirs: protected.clone(),
-            ignores_case: self.system.ignores_case(),
-            ..BackupRules::default()
-        };
+        let rules = self.exclusion_rules(protected);
         let is_dir = |path: &Path| files.stat(path).is_ok_and(|metadata| metadata.kind == Kind::Directory);
         // The backup reports malformed patterns.
         let _ = rules.drop_excluded(wildcard.base(), &mut expansion.paths, is_dir);
@@ -236,6 +311,20 @@ impl ResolvedSources {
             self.series_names.push(wildcard_name(written));
         }
     }
+}
+
+/// The paths that the default sources of a machine cover besides the listed ones, for its hooks.
+pub(super) async fn found_paths(env: &Env, policy: &PolicyLayers) -> Vec<String> {
+    if policy.discovery().is_none() {
+        return Vec::new();
+    }
+    let host_env = env.clone();
+    let policy = policy.clone();
+    let search = move || {
+        ResolvedSources::resolve_on_host(&host_env, &policy, &ProtectedDirs::default(), &RunProgress::default())
+            .add_found()
+    };
+    env::run_blocking(&*env.blocking, search).await.iter().map(|path| path.to_string_lossy().into_owned()).collect()
 }
 
 /// The name in a series of a source that is reached through a symbolic link, wherever that leads today. The prefix

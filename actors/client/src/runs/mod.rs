@@ -5,6 +5,7 @@
 pub mod check_log;
 mod cloud_only;
 mod failures;
+mod found_sources;
 pub(crate) mod history;
 mod jobs;
 mod last_complete;

@@ -10,7 +10,12 @@ use protocol::{
 };
 
 use super::{JobLog, RunLog, check_log, cloud_only, history, load_upgrades, lost_policy, torn_files, user_pause};
-use crate::{Client, policy::SignedPolicy, self_test, state};
+use crate::{
+    Client,
+    policy::SignedPolicy,
+    self_test,
+    state::{self, formats::FoundSources},
+};
 
 /// Builds the status report for the orchestrators from the run log and the current policy.
 pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> ClientReport {
@@ -46,6 +51,7 @@ pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> Clien
         .with_torn_files(torn_files::totals(env))
         .with_cloud_only(cloud_only::largest_count(env))
         .with_lapsed_paths(cloud_only::largest_lapsed_count(env))
+        .with_waiting_disks(FoundSources::load(env).undecided(followed.map(|current| &current.layers)))
         .with_failed_upgrade(load_upgrades(&*env.disk).failure().map(|(failed, _)| failed));
     run_history::add_to_report(report, history::records(env))
 }

@@ -26,6 +26,17 @@ pub(crate) const LOST_ORDERS_ID: OrderId = OrderId([0; 16]);
 /// The time of that entry until the agent has seen which orders exist.
 pub(crate) const UNBOUNDED_TIME: UnixMillis = UnixMillis(u64::MAX);
 
+/// The paths that the search for default sources has found.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FoundSources {
+    /// The mount points that backups have read.
+    pub disks: BTreeSet<String>,
+    /// The top-level folders that the last backup has read.
+    pub folders: BTreeSet<String>,
+    /// The new paths that did not fit the storage then.
+    pub waiting: Vec<String>,
+}
+
 /// A finished run and its errors.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinishedRun {

@@ -28,8 +28,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use self::{
     DamageResponse::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse},
     formats::{
-        BackupFileCounts, BackupPolicy, CloneDetectionState, FailuresByJob, FolderGrant, FollowingShare, JobLog,
-        LocalBackupProgress, PastRun, RunLog, SeriesChoices, UnconfirmedDamage, UnfinishedRecovery,
+        BackupFileCounts, BackupPolicy, CloneDetectionState, FailuresByJob, FolderGrant, FollowingShare, FoundSources,
+        JobLog, LocalBackupProgress, PastRun, RunLog, SeriesChoices, UnconfirmedDamage, UnfinishedRecovery,
     },
 };
 
@@ -200,6 +200,14 @@ declare! {
         HeldByWriter(BACKUP_LOCK),
         Discard,
         "the next backup reads earlier snapshots to find its series",
+    );
+
+    /// The folders and disks that the default sources have found.
+    pub(crate) static FOUND_SOURCES: StateFile<FoundSources> = StateFile::new(
+        "found-sources",
+        HeldByWriter(BACKUP_LOCK),
+        Discard,
+        "a disk that does not fit the storage is not reported until the next backup",
     );
 
     /// The domain's record with the newest hybrid escrow key that the machine has seen.

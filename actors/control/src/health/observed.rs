@@ -10,13 +10,15 @@ use protocol::{
 };
 
 use super::{MachineFacts, table::describe_kind};
-use crate::problem::machines;
+use crate::{Ledger, problem::machines};
 
 /// An orchestrator's recent observations.
 #[derive(Debug, Default)]
 pub struct HealthObservations {
     /// The storages whose state is known.
     pub storages: BTreeMap<RepositoryId, StorageAvailability>,
+    /// The free space of the storages that report it.
+    pub free_bytes: BTreeMap<RepositoryId, u64>,
     /// The progress that clients have reported.
     pub running_backups: BTreeMap<ClientId, RunningBackup>,
     /// The storages that have copies.
@@ -53,6 +55,19 @@ impl MachineFacts<'_> {
             None if self.wait_cause() == Some(Cause::STORAGE_FULL) => Some(machines::uploads_refused(&storage.name)),
             Some(StorageAvailability::HasSpace) | None => None,
         }
+    }
+
+    /// The bytes that the client can still store before its storage is full or a quota is reached. `None` if nothing is
+    /// known to limit them.
+    pub(super) fn allowance(&self, ledger: &Ledger, storage: &Storage, observed: &HealthObservations) -> Option<u64> {
+        let values = &self.policy.values;
+        let limits = [
+            observed.free_bytes.get(&storage.repository).copied(),
+            storage.capacity().map(|limit| limit.saturating_sub(ledger.stored_bytes(&storage.repository))),
+            values.quota.map(|limit| limit.saturating_sub(self.totals.bytes)),
+            values.domain_quota.map(|limit| limit.saturating_sub(ledger.bytes_of_domain(&self.enrollment.domain))),
+        ];
+        limits.into_iter().flatten().min()
     }
 
     /// The reason why the running backup waits.

@@ -61,6 +61,9 @@ impl MachineFacts<'_> {
         if let Some(loss) = report.policy_loss() {
             issues.push(machines::policy_lost(&self.command_argument(), loss));
         }
+        if let Some(waiting) = report.waiting_disks() {
+            issues.push(machines::disk_waiting(&self.command_argument(), &waiting));
+        }
         if report.unfinished_recovery().is_some() {
             issues.push(machines::unfinished_recovery());
         }

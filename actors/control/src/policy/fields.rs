@@ -199,6 +199,7 @@ macro_rules! fields {
 fields! {
     /// Absolute paths to back up, which may contain the wildcards *, ? and [a-z]. A path that is missing or matches
     /// nothing fails the run, unless it is one of the defaults. A machine ignores the paths of other systems.
+    /// Until a policy replaces the defaults, the machine's other local folders and disks are sources too.
     Job sources: Vec<PathBuf> = list(parse::path, ["/etc", "/home", "/opt", "/root", "/srv", "/usr/local", "/var"])
         from path since "0.2.0" if parse::has_wildcard;
     /// Patterns to exclude, as in gitignore: /path is absolute, others match at any depth, and ! includes again.

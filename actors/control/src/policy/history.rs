@@ -18,6 +18,12 @@ const FILE_SELECTING_FIELDS: [&str; 6] =
 impl PolicyLayers {
     /// Whether these layers of a job can exclude a file that `earlier` ones did not.
     pub fn may_exclude_more_than(&self, earlier: &Self) -> bool {
+        if let (Some(new), Some(old)) = (self.discovery(), earlier.discovery())
+            && !new.skipped.is_subset(&old.skipped)
+        {
+            return true;
+        }
+
         let mut paths = self.paths();
         paths.extend(earlier.paths());
         paths.insert("/".into());

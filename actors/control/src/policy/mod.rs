@@ -6,6 +6,7 @@
 //! Invariant: resolution fails unless every policy that the index lists for the client is present (I1).
 
 mod change;
+mod discovery;
 mod exclusions;
 mod fields;
 mod history;
@@ -16,6 +17,7 @@ pub mod preview;
 mod resolved;
 mod review;
 mod rollout;
+mod source_text;
 mod spelling;
 mod systems;
 #[cfg(test)]
@@ -40,6 +42,7 @@ use protocol::{
 
 pub use self::{
     change::{FieldChange, apply_preset},
+    discovery::{OTHER_LOCAL_DATA, SourceDiscovery, searches_for_sources},
     exclusions::KeptDirectory,
     fields::{FIELDS, FieldScope, PolicyField, Values},
     history::{excluding_revision_in_force, excluding_revisions},

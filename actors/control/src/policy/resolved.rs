@@ -66,6 +66,8 @@ pub struct ResolvedSettings {
     pub unapplied: Vec<UnappliedSetting>,
     /// The sources that were ignored because they are for another system.
     pub foreign_sources: Vec<ResolvedItem>,
+    /// The paths that layers have removed from `sources`. `None` once a layer has replaced the list.
+    removed_sources: Option<BTreeSet<String>>,
     system: System,
 }
 
@@ -132,6 +134,7 @@ impl ResolvedSettings {
             set_by: BTreeMap::new(),
             unapplied: Vec::new(),
             foreign_sources: Vec::new(),
+            removed_sources: Some(BTreeSet::new()),
             system,
         }
     }
@@ -219,6 +222,18 @@ impl ResolvedSettings {
             && sources.iter().all(|source| source.origin == SettingOrigin::Default)
     }
 
+    /// Whether the sources build on the defaults, and so include the machine's other local folders and disks.
+    pub fn keeps_default_sources(&self) -> bool {
+        self.removed_from_default_sources().is_some()
+    }
+
+    /// The paths that layers have removed from `sources`. `None` unless the list still builds on the defaults.
+    pub(super) fn removed_from_default_sources(&self) -> Option<&BTreeSet<String>> {
+        let defaults = super::field("sources").ok()?.default_on(self.system);
+        let has_default = self.items("sources").iter().any(|source| defaults.contains(&source.text.as_str()));
+        self.removed_sources.as_ref().filter(|_| has_default)
+    }
+
     /// Merges one section of a layer. The settings of named jobs are not applied here, but only validated, so that the
     /// invalid ones are listed as ignored.
     fn merge_section(&mut self, settings: &BTreeMap<String, Setting>, origin: &SettingOrigin) {
@@ -255,6 +270,14 @@ impl ResolvedSettings {
             // A list for other systems does not replace the sources of this one.
             edit.replace &= !own.is_empty();
             edit.add = own.into();
+        }
+        if name == "sources" && edit.replace {
+            self.removed_sources = None;
+        } else if name == "sources"
+            && let Some(removed) = &mut self.removed_sources
+        {
+            removed.extend(edit.remove.iter().cloned());
+            removed.retain(|path| !edit.add.contains(path));
         }
 
         let ignores_case = self.system.ignores_case() && (name == "sources" || PolicyField::has_patterns(name));

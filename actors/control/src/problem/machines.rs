@@ -2,7 +2,7 @@
 
 use protocol::{
     limits,
-    replicated::{Cause, HealthIssue, IssueKind, Ownership, PolicyLoss, Severity},
+    replicated::{Cause, HealthIssue, IssueKind, Ownership, PolicyLoss, Severity, WaitingDisks},
     time::UnixMillis,
 };
 
@@ -10,6 +10,7 @@ use super::{ProblemText, backups::IdleReason, causes::describe_cause};
 use crate::{
     advice::{Cure, free_space_advice},
     damage::Rescue,
+    policy::shown_value,
     quota::ExceededQuota,
     retention::KeepReason,
 };
@@ -226,6 +227,25 @@ pub fn read_by_kit(at: UnixMillis) -> HealthIssue {
             Cure::RecoverWithNewKit
         ))
         .into_issue(IssueKind::ReadByKit)
+}
+
+pub fn disk_waiting(client: &str, waiting: &WaitingDisks) -> HealthIssue {
+    // The client chooses the path, so only one that cannot be a pattern or markup gets into a command.
+    let is_plain = |letter: char| letter.is_alphanumeric() || " /:._-+@".contains(letter);
+    let stored_path = &waiting.first_path;
+    if !stored_path.starts_with('/') || !stored_path.chars().all(is_plain) {
+        return ProblemText::new("A new disk or folder is not backed up, because it does not fit the storage.")
+            .step(format!("{} names it. Add it to `sources` or to `exclude`.", Cure::Diagnose(client)))
+            .into_issue(IssueKind::DiskWaiting);
+    }
+
+    let path = shown_value(stored_path);
+    let others = if waiting.count > 1 { format!(", nor are {} more", waiting.count - 1) } else { String::new() };
+    ProblemText::new(format!("{path} is not backed up{others}, because the storage has too little space."))
+        .step(format!("To back it up all the same, run {}.", Cure::SetForClient(client, &format!("sources+={path}"))))
+        .otherwise(format!("To do without it, run {}.", Cure::SetForClient(client, &format!("exclude+={path}"))))
+        .otherwise("Or enlarge the storage or the quota, and the next backup includes it.")
+        .into_issue(IssueKind::DiskWaiting)
 }
 
 pub fn unfinished_recovery() -> HealthIssue {

@@ -101,6 +101,8 @@ pub fn describe_kind(kind: IssueKind) -> IssueDescription {
             .for_user("The backup settings of this computer cannot be fully applied. Tell your admin."),
         IssueKind::PolicyLost => row(Warning, "The machine {} backs up less since its policy went back")
             .for_user("The server has lost backup settings, so some files are no longer backed up. Tell your admin."),
+        IssueKind::DiskWaiting => row(Critical, "A disk of {} is not backed up, because it does not fit the storage")
+            .for_user("A disk or folder is not backed up, because the storage is too small for it. Tell your admin."),
         IssueKind::Paused => row(Info, "The backups of {} are paused").for_user("Backups are paused."),
         IssueKind::Silenced => row(Info, "The alerts about {} are silenced"),
         IssueKind::Missed => row(Info, "Scheduled backups of {} were missed"),

@@ -141,6 +141,8 @@ fn of_machines() -> Vec<HealthIssue> {
         machines::cloned(),
         machines::read_by_kit(AT),
         machines::unfinished_recovery(),
+        machines::disk_waiting(PC, &protocol::replicated::WaitingDisks { count: 2, first_path: "/data".into() }),
+        machines::disk_waiting(PC, &protocol::replicated::WaitingDisks { count: 1, first_path: "/`a` `b`".into() }),
         machines::too_many_jobs(PC, "photos"),
         machines::unusable_policy("the policy names the storage \"far\", which does not exist"),
         machines::ahead_of_server(),

@@ -8,6 +8,7 @@
 mod access;
 mod attribute_failure;
 mod limitation;
+mod mount;
 mod names;
 
 use std::{any::Any, collections::BTreeSet, io, ops::Range, sync::Arc};
@@ -32,6 +33,7 @@ pub use self::{
     access::{access_list, is_access_list, named_acl_entries, narrow_groups},
     attribute_failure::{AttributeFailure, AttributeKind, PartialXattrs},
     limitation::{Limitation, UnsupportedMetadata},
+    mount::{Mount, MountKind},
     names::{Name, Names},
 };
 
@@ -379,6 +381,12 @@ pub trait Files: Send + Sync {
     /// The inode numbers, without devices, of files that visible processes have memory-mapped for writing. `None` if
     /// there are too many to examine, or if the processes that use these files are hidden.
     fn mapped(&self) -> Option<BTreeSet<u64>>;
+
+    /// The mounts, oldest first, found without an access to any of them. `None` if these files are not those of a whole
+    /// machine.
+    fn mounts(&self) -> Option<Vec<Mount>> {
+        None
+    }
 
     /// Opens the block device at a path that somebody named, following links. It appears as a regular file with the
     /// size of the device. Anything else is refused.

@@ -18,6 +18,7 @@ use crate::context::Context;
 pub fn client_observations(context: &Context) -> HealthObservations {
     HealthObservations {
         storages: storages::storage_states(context),
+        free_bytes: storages::free_bytes(context),
         running_backups: progress::running_backups(context),
         storages_with_copies: Vec::new(),
     }

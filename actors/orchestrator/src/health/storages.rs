@@ -200,6 +200,11 @@ pub(super) fn unreachable_primaries(context: &Context) -> Vec<Unreachable> {
         .collect()
 }
 
+/// The free space of the storages whose primary reports it.
+pub(super) fn free_bytes(context: &Context) -> BTreeMap<RepositoryId, u64> {
+    primaries(context).filter_map(|primary| Some((primary.repository, primary.probe.findings.space.disk?.1))).collect()
+}
+
 /// Whether each storage accepts backups, as far as that is known.
 pub(super) fn storage_states(context: &Context) -> BTreeMap<RepositoryId, StorageAvailability> {
     let all = primaries(context);

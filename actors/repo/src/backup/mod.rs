@@ -67,7 +67,7 @@ pub use self::{
     scan::{DryRunEntry, DryRunListener, DryRunOutcome, dry_run},
     shortfall::UnreadDataCounts,
     sources::{
-        size_estimate::{SuspendedSizeEstimate, estimate_size},
+        size_estimate::{SuspendedSizeEstimate, estimate_size, measure_size},
         stream::BackupStream,
     },
 };

@@ -296,12 +296,16 @@ async fn unmounted_disk_below_a_source_is_reported_until_acknowledged() {
 #[tokio::test]
 async fn a_mount_point_that_disappears_is_reported_unless_it_is_transient() {
     // The first two are the matches of a wildcard.
-    let cases: [(&str, &[&str], u64); 5] = [
+    let cases: [(&str, &[&str], u64); 9] = [
         ("/var/disk", &["/var/keep", "/var/disk"], 1),
         ("/var/disk", &["/var/keep", "/var/disk/file"], 1),
         ("/var/disk", &["/var"], 1),
         ("/var/.snapshots/1", &["/var"], 0),
-        ("/var/lib/container", &["/var"], 0),
+        ("/var/lib/docker", &["/var"], 1),
+        ("/var/lib/docker/volumes", &["/var"], 1),
+        ("/var/lib/postgresql/17", &["/var"], 1),
+        ("/var/lib/docker/volumes/share/_data", &["/var"], 0),
+        ("/var/lib/kubelet/pods/1/volume", &["/var"], 0),
     ];
     for (mount, sources, expected) in cases {
         let mut world = World::new();

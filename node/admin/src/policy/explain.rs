@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use control::policy::{OTHER_LOCAL_DATA, SourceDiscovery};
 use control::{
     policy::{FIELDS, JobKey, PolicyLayers, ResolvedItem, ResolvedSettings, SettingOrigin, shown_value},
     retention::KeepRules,
@@ -63,6 +64,8 @@ struct PolicyExplainReport {
     fields: BTreeMap<&'static str, Vec<FieldValueJson>>,
     unheeded: Vec<IgnoredSettingJson>,
     foreign_sources: Vec<FieldValueJson>,
+    /// Whether the machine's other local folders and disks are sources too.
+    finds_sources: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -87,6 +90,8 @@ pub struct ClientPolicies {
     pub layers: PolicyLayers,
     /// The selector of each layer, such as `tag:web`.
     layer_names: Vec<String>,
+    /// Whether the client's release searches for default sources.
+    searches_for_sources: bool,
 }
 
 impl ClientPolicies {
@@ -99,7 +104,9 @@ impl ClientPolicies {
         let names = SelectorNames::new(session);
         let (number, policies) = session.operator.policies().await?;
         let client = clients::find_among(names.clients().await?, name_or_id)?;
-        Ok(Self::new(&names, client.enrollment.name.clone(), number, PolicyLayers::as_read_by(&policies, client)).await)
+        let layers = PolicyLayers::as_read_by(&policies, client);
+        let named = Self::new(&names, client.enrollment.name.clone(), number, layers).await;
+        Ok(Self { searches_for_sources: control::policy::searches_for_sources(client), ..named })
     }
 
     /// Looks up the names of the layers.
@@ -109,7 +116,12 @@ impl ClientPolicies {
         for (selector, _) in &layers.layers {
             who.push(names.format(selector).await);
         }
-        Self { name, revision: number, layers, layer_names: who }
+        Self { name, revision: number, layers, layer_names: who, searches_for_sources: true }
+    }
+
+    /// The search for further sources, if the job makes one.
+    pub fn discovery(&self, job: &JobName) -> Option<SourceDiscovery> {
+        self.layers.discovery().filter(|_| self.searches_for_sources && job.is_main())
     }
 
     /// Names the source of a setting.
@@ -236,6 +248,7 @@ impl PolicyExplainReport {
             fields: FIELDS.iter().map(|field| (field.name, values(field.name, resolved.items(field.name)))).collect(),
             unheeded: ignored.collect(),
             foreign_sources: values("sources", &resolved.foreign_sources),
+            finds_sources: client.discovery(job).is_some(),
         }
     }
 }
@@ -276,7 +289,10 @@ fn jobs_table(client: &ClientPolicies) -> String {
         let keep = KeepRules::of(&job.values).texts();
         let keep = if keep.is_empty() { "all".into() } else { keep.join(" ") };
         let sources = Vec::from_iter(job.layers.resolve().texts("sources").iter().map(|path| shown_value(path)));
-        let sources = if sources.is_empty() { "-".into() } else { sources.join(" ") };
+        let mut sources = if sources.is_empty() { "-".into() } else { sources.join(" ") };
+        if client.discovery(&job.name).is_some() {
+            sources += &format!(" and {OTHER_LOCAL_DATA}");
+        }
         let cells = [job.name.as_str(), job.values.schedule.text(), &keep, &sources];
         rows.push(cells.map(|cell| text::escape_controls(cell).into_owned()).to_vec());
     }
@@ -302,6 +318,12 @@ fn settings_table(client: &ClientPolicies, job: &JobName, resolved: &ResolvedSet
                 text::escape_controls(&shown_value(&item.text)).into(),
                 text::escape_controls(&from).into(),
             ]);
+        }
+        if let Some(discovery) = client.discovery(job).filter(|_| field.name == "sources") {
+            let skipped = Vec::from_iter(discovery.skipped.iter().map(|path| shown_value(path))).join(", ");
+            let except = if skipped.is_empty() { String::new() } else { format!(", except {skipped}") };
+            let value = text::escape_controls(&format!("{OTHER_LOCAL_DATA}{except}")).into_owned();
+            rows.push(vec![String::new(), value, "default".into()]);
         }
     }
     let layers =

@@ -1,7 +1,7 @@
 //! `policy test`, which reports whether a client's policy includes a path.
 
 use actors_client::policy::path_rules;
-use control::policy::{PolicyLayers, ResolvedItem, SettingOrigin, shown_value};
+use control::policy::{OTHER_LOCAL_DATA, PolicyLayers, ResolvedItem, SettingOrigin, shown_value};
 use node_host::text;
 use node_session::{
     error::CliError,
@@ -107,7 +107,8 @@ pub async fn run(args: PolicyTestArgs, output: CommandOutput) -> Result<(), CliE
     for job in jobs {
         let layers = client.layers_of(&job)?;
         sources.extend(layers.resolve().texts("sources").iter().map(|source| shown_value(source)));
-        if let Some(rule) = deciding_rule(&layers, &path, is_dir, args.size)? {
+        let is_found = client.discovery(&job).is_some_and(|discovery| discovery.covers(&path.to_string_lossy()));
+        if let Some(rule) = deciding_rule(&layers, &path, is_dir, args.size, is_found)? {
             verdicts.push(JobPathVerdict { job, rule });
         }
     }
@@ -140,17 +141,22 @@ fn verdict_line(client: &ClientPolicies, path: &str, JobPathVerdict { job, rule 
 }
 
 /// The setting that decides about a path: an excluding pattern, then the size limit, then a pattern that includes it
-/// again, and otherwise its source. `None` if the path is in no source.
+/// again, and otherwise its source. `None` if the path is in no source, unless the default sources find it.
 fn deciding_rule(
     layers: &PolicyLayers,
     path: &Path,
     is_dir: bool,
     size: Option<u64>,
+    is_found: bool,
 ) -> Result<Option<DecidingRule>, CliError> {
     let resolved = layers.resolve_at(path);
     let sources = resolved.items("sources").iter().filter(|source| source_covers(source, path, layers.system));
-    let Some(source) = sources.max_by_key(|source| source.text.len()) else { return Ok(None) };
-    let base = source_base(source, path, layers.system);
+    let found = ResolvedItem { text: OTHER_LOCAL_DATA.into(), origin: SettingOrigin::Default, fixed: false };
+    let (source, base) = match sources.max_by_key(|source| source.text.len()) {
+        Some(source) => (source, source_base(source, path, layers.system)),
+        None if is_found => (&found, Path::new("/")),
+        None => return Ok(None),
+    };
 
     let pattern = matching_pattern(layers, base, path, is_dir)?;
     if pattern.as_ref().is_some_and(|pattern| !pattern.includes) {

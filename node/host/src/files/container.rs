@@ -15,7 +15,10 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use ::env::{Files, files::Directory};
+use ::env::{
+    Files,
+    files::{Directory, Mount},
+};
 use rustix::fs::{Mode, OFlags};
 
 use super::{HostFiles, directory::HostDirectory, in_root};
@@ -137,6 +140,10 @@ impl Files for ContainerHostFiles {
         }
         let opened = self.open_in_root(path, OFlags::DIRECTORY)?;
         Ok(Arc::new(HostDirectory::without_parent((opened, false), self.container_files.descriptors.clone())))
+    }
+
+    fn mounts(&self) -> Option<Vec<Mount>> {
+        Some(mount_table::media::of_machine(&self.root))
     }
 
     fn may_set_owner(&self) -> bool {

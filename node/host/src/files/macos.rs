@@ -197,3 +197,25 @@ pub fn set_flags(fd: impl AsFd, which: u32, wanted: u32) -> rustix::io::Result<(
 pub fn lock(_: impl AsFd, _wanted: u32) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "immutable and append-only flags are not restored on macOS"))
 }
+
+/// The mounted volumes. macOS hides those of the system and of Time Machine from the Finder.
+pub fn mounts() -> Vec<::env::files::Mount> {
+    use ::env::files::{Mount, MountKind};
+    use node_sys::macos::{MNT_DONTBROWSE, MNT_LOCAL, MNT_RDONLY, MNT_REMOVABLE};
+
+    let describe = |(point, flags): (std::path::PathBuf, u32)| {
+        let has = |flag: i32| flags & flag.cast_unsigned() != 0;
+        let kind = if !has(MNT_LOCAL) {
+            MountKind::Network
+        } else if has(MNT_REMOVABLE) {
+            MountKind::Removable
+        } else if has(MNT_RDONLY | MNT_DONTBROWSE) {
+            MountKind::Virtual
+        } else {
+            MountKind::Local
+        };
+        let file_system = point.display().to_string();
+        Mount { point, kind, file_system, root: Default::default(), is_permanent: true }
+    };
+    node_sys::macos::mounts().into_iter().map(describe).collect()
+}

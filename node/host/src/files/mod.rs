@@ -40,7 +40,10 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use ::env::{Files, files::Directory};
+use ::env::{
+    Files,
+    files::{Directory, Mount},
+};
 use nix::unistd::{Gid, Group, Uid, User};
 use protocol::system::System;
 
@@ -91,6 +94,16 @@ impl Files for HostFiles {
     #[cfg(target_os = "linux")]
     fn block_device(&self, path: &Path) -> io::Result<Box<dyn ::env::files::SourceFile>> {
         Ok(Box::new(block_device::SourceBlockDevice::open(path)?))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn mounts(&self) -> Option<Vec<Mount>> {
+        Some(crate::mount_table::media::of_machine(Path::new("/")))
+    }
+
+    #[cfg(target_os = "macos")]
+    fn mounts(&self) -> Option<Vec<Mount>> {
+        Some(system::mounts())
     }
 
     fn may_set_owner(&self) -> bool {

@@ -1,7 +1,10 @@
 //! The one parser of Linux's mount table, `/proc/self/mountinfo`.
 //!
-//! Parsing makes no system call, so it builds on every system. Only Linux has `reachable`, which drops hidden mounts.
+//! Parsing makes no system call, so it builds on every system. Only Linux has `reachable`, which drops hidden mounts,
+//! and `media`, which finds the local disks.
 
+#[cfg(target_os = "linux")]
+pub(crate) mod media;
 #[cfg(target_os = "linux")]
 mod reachable;
 

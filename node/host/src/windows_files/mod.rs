@@ -11,7 +11,10 @@ mod root;
 
 use std::{collections::BTreeSet, io, sync::Arc};
 
-use ::env::{Files, files::Directory};
+use ::env::{
+    Files,
+    files::{Directory, Mount},
+};
 use node_sys::windows::security;
 use protocol::{
     path::{Path, from_host},
@@ -49,6 +52,10 @@ impl Files for HostFiles {
 
     fn directory(&self, path: &Path) -> io::Result<Arc<dyn Directory>> {
         if path.is_absolute() { root::open(path) } else { root::open(&from_host(&std::env::current_dir()?).join(path)) }
+    }
+
+    fn mounts(&self) -> Option<Vec<Mount>> {
+        Some(root::fixed_drives())
     }
 
     /// Owners are not restored, but an elevated restore needs the same guards against planted links as root.

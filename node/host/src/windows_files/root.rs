@@ -3,7 +3,8 @@
 use std::{io, sync::Arc};
 
 use ::env::files::{
-    Attributes, Directory, FileTime, Handle, Kind, Metadata, Name, Names, SourceFile, TargetFile, Xattr,
+    Attributes, Directory, FileTime, Handle, Kind, Metadata, Mount, MountKind, Name, Names, SourceFile, TargetFile,
+    Xattr,
 };
 use node_sys::windows::system;
 use protocol::path::{OsStr, OsString, Path, PathBuf};
@@ -24,6 +25,22 @@ fn open_boxed(path: &Path) -> io::Result<Box<dyn Directory>> {
         NativeLocation::Virtual => Box::new(VirtualDirectory(path.to_path_buf())),
         NativeLocation::Native(native) => Box::new(HostHandle::start(&native)?),
     })
+}
+
+/// The drives that the root directory lists.
+pub fn fixed_drives() -> Vec<Mount> {
+    let describe = |letter: u8| {
+        let kind = match letter {
+            b'C' => MountKind::Local,
+            // Wine's drives are views of the host's directories.
+            _ if system::is_wine() || !system::is_disk_volume(letter) => MountKind::Virtual,
+            _ if system::is_pluggable_drive(letter) => MountKind::Removable,
+            _ => MountKind::Local,
+        };
+        let drive = format!("/{}:", char::from(letter));
+        Mount { point: drive.as_str().into(), kind, file_system: drive, root: PathBuf::new(), is_permanent: true }
+    };
+    (b'A'..=b'Z').filter(|letter| system::is_fixed_drive(*letter)).map(describe).collect()
 }
 
 struct VirtualDirectory(PathBuf);

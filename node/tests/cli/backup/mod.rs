@@ -3,6 +3,7 @@
 pub mod client_state;
 pub mod container;
 pub mod deduplication;
+pub mod default_sources;
 pub mod dry_run;
 pub mod empty_sources;
 pub mod exclusions;

@@ -34,6 +34,7 @@ fn test_of_issue(kind: &IssueKind) -> Test {
             Followed(machines::advice_cures_a_missing_kit_a_hold_and_a_reached_quota)
         }
         IssueKind::Recovering => Followed(machines::unfinished_recovery_ends_when_it_is_repeated_or_abandoned),
+        IssueKind::DiskWaiting => Followed(crate::backup::default_sources::new_disks_are_backed_up_or_wait),
         IssueKind::LeftEscrow => Followed(machines::advice_brings_a_machine_back_into_escrow),
         IssueKind::ReadByKit => Followed(machines::advice_cures_a_kit_that_somebody_else_has_used),
         IssueKind::CheckFailed => Followed(checks::scheduled_checks_state_what_they_read_and_find_a_flipped_bit),

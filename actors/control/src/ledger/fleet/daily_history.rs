@@ -122,4 +122,10 @@ impl Ledger {
         }
         history
     }
+
+    /// The size of a repository, which is that of the last sample in its history.
+    pub fn stored_bytes(&self, repository: &RepositoryId) -> u64 {
+        let of_repository = self.usage_days.iter().filter(|((stored_in, _), _)| stored_in == repository);
+        of_repository.filter_map(|(_, days)| days.values().next_back().copied()).fold(0, u64::saturating_add)
+    }
 }

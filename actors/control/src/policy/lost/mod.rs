@@ -19,7 +19,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{PolicyLayers, ResolvedSettings, preview::coverage::covers};
+use super::{PolicyLayers, ResolvedSettings, source_text::covers};
 use crate::advice::word;
 
 /// The lists whose items exclude files.

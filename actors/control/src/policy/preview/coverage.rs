@@ -5,7 +5,7 @@
 use protocol::{path::Path, system::System};
 
 use super::EffectiveJob;
-use crate::policy::values::has_wildcard;
+use crate::policy::source_text::covers;
 
 impl EffectiveJob {
     /// Whether a source contains all of `path`, whatever is excluded.
@@ -49,39 +49,4 @@ fn certainly_matches(pattern: &str, names: &[&str], system: System) -> bool {
 
 fn unescaped(pattern: &str) -> String {
     Vec::from_iter(pattern.split(r"\\").map(|part| part.replace('\\', ""))).join(r"\")
-}
-
-/// The pattern that excludes a source. Its wildcards stay.
-pub(super) fn pattern_for_source(source: &str) -> String {
-    let mut pattern = String::new();
-    for letter in source.chars() {
-        if r"\{} ".contains(letter) {
-            pattern.push('\\');
-        }
-        pattern.push(letter);
-    }
-    pattern
-}
-
-/// Whether a source is certain to contain all of `path`, which may have wildcards too.
-pub(in crate::policy) fn covers(source: &str, path: &str, system: System) -> bool {
-    let [source, path] =
-        [source, path].map(|text| if system.ignores_case() { text.to_lowercase() } else { text.into() });
-    let mut names = path.split_terminator('/');
-    source.split_terminator('/').all(|wanted| names.next().is_some_and(|name| covers_name(wanted, name)))
-}
-
-/// Whether one component of a source is certain to match `name`. Only `*` is evaluated. A name with wildcards of its
-/// own is covered only by the same text, or by a lone `*`.
-fn covers_name(pattern: &str, name: &str) -> bool {
-    if pattern == name || pattern == "*" {
-        return true;
-    }
-    if has_wildcard(name) {
-        return false;
-    }
-    let Some((prefix, later)) = pattern.split_once('*') else { return false };
-    let (middle, suffix) = later.rsplit_once('*').unwrap_or(("", later));
-    let Some(inner) = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix)) else { return false };
-    middle.split('*').try_fold(inner, |rest, part| rest.split_once(part).map(|(_, after)| after)).is_some()
 }

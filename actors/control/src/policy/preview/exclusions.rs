@@ -12,9 +12,9 @@ use protocol::{
 
 use super::{
     FleetFacts,
-    coverage::covers,
     warnings::{main_only_arguments, set_command},
 };
+use crate::policy::source_text::covers;
 use crate::policy::{PolicyLayers, ResolvedItem, ResolvedSettings, SettingOrigin, jobs::MAIN_ONLY};
 
 const EXCLUDE_FIELD: &str = "exclude";

@@ -6,11 +6,10 @@ use jiff::tz::TimeZone;
 use protocol::{job::JobName, record::Selector};
 
 use super::{
-    BackupObstacle, ChangeEffect, EffectiveJob, EffectivePolicy, PreviewFinding,
-    coverage::{covers, pattern_for_source},
-    reported_agent,
+    BackupObstacle, ChangeEffect, EffectiveJob, EffectivePolicy, PreviewFinding, reported_agent,
     warnings::{main_only_arguments, set_command},
 };
+use crate::policy::source_text::{covers, pattern_for_source};
 use crate::policy::{
     FIELDS, JOBS_SINCE, JobKey, MAIN_ONLY_SINCE, ResolvedItem, SettingOrigin, is_older,
     keep_rules::{self, KeepRules},

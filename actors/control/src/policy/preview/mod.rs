@@ -3,7 +3,7 @@
 //! Invariant: a preview never refuses a change, and reports only what the change itself causes.
 
 mod contradictions;
-pub(super) mod coverage;
+mod coverage;
 mod exclusions;
 #[cfg(test)]
 mod job_tests;
@@ -31,7 +31,8 @@ pub use self::{
     reach::OverriddenEdits,
 };
 use super::{
-    FIELDS, Policies, PolicyJob, PolicyLayers, ResolvedItem, ResolvedSettings, Values, keep_rules, shown_value,
+    FIELDS, OTHER_LOCAL_DATA, Policies, PolicyJob, PolicyLayers, ResolvedItem, ResolvedSettings, SourceDiscovery,
+    Values, keep_rules, searches_for_sources, shown_value,
 };
 use crate::RecordSet;
 
@@ -236,6 +237,11 @@ impl<'a> EffectivePolicy<'a> {
         self.jobs.iter().find(|job| job.name == *name)
     }
 
+    /// The machine's search for further sources, unless its policy or its release has none.
+    fn discovery(&self) -> Option<SourceDiscovery> {
+        self.layers.discovery().filter(|_| searches_for_sources(self.client))
+    }
+
     fn has_named_jobs(&self) -> bool {
         self.jobs.iter().any(|job| !job.name.is_main())
     }
@@ -268,6 +274,16 @@ fn dropped_sources(old: &EffectivePolicy<'_>, new: &EffectivePolicy<'_>) -> Opti
                 dropped.push(shown_value(text));
             }
         }
+    }
+    let is_listed = |path: &str| new.jobs.iter().any(|job| job.has_source_above(path));
+    match (old.discovery(), new.discovery()) {
+        (Some(_), None) if !is_listed("/") => dropped.push(OTHER_LOCAL_DATA.into()),
+        (Some(earlier), Some(later)) => {
+            let lost = later.skipped.iter().filter(|path| earlier.covers(path) && !is_listed(path));
+            let lost: Vec<String> = lost.map(|path| shown_value(path)).filter(|path| !dropped.contains(path)).collect();
+            dropped.extend(lost);
+        }
+        _ => {}
     }
     // A machine without any source or job has an obstacle instead.
     let backs_up = new.has_named_jobs() || !new.resolved.items("sources").is_empty();

@@ -44,6 +44,7 @@ impl EffectivePolicy<'_> {
         });
         let has_other_job = self.jobs.len() != other.jobs.len() || has_changed_job;
         has_other_job
+            || self.discovery() != other.discovery()
             || values_differ(&self.layers, &other.layers, applies)
             || unknown_settings(&self.layers) != unknown_settings(&other.layers)
     }

@@ -7,9 +7,9 @@ use protocol::{
 
 use super::{
     ChangeEffect::{DropsSources, LosesCopy, MayStop, Moves, NeedsNewKit, Stops},
-    coverage::covers,
     *,
 };
+use crate::policy::source_text::covers;
 use crate::{policy::FieldChange, testing};
 
 /// A machine that stores 1,000 bytes, and has reported this version.
@@ -154,6 +154,14 @@ fn a_policy_is_read_as_on_the_system_of_the_machine() {
     assert_eq!(effects_on(&windows, "", r"sources=C:\users"), []);
     assert_eq!(effects_on(&linux, "sources=/srv2", "sources=/srv"), [DropsSources(vec!["/srv2".into()])]);
     assert_eq!(effects_on(&mac, "", "fs_snapshot=required"), [Stops(BackupObstacle::NoFsSnapshots)]);
+}
+
+#[test]
+fn a_policy_that_narrows_the_search_for_sources_drops_them() {
+    let client = machine(Some("0.9.0"), System::Windows);
+    let drops = |what: &str| [DropsSources(vec![what.into()])];
+    assert_eq!(effects_on(&client, "", r"sources=C:\Users"), drops(crate::policy::OTHER_LOCAL_DATA));
+    assert_eq!(effects_on(&client, "", r"sources-=D:\Films"), drops(r"D:\Films"));
 }
 
 #[test]

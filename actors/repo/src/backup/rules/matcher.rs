@@ -22,6 +22,8 @@ pub struct ExclusionMatcher {
     section_patterns: Vec<Patterns>,
     always_read: FilePatterns,
     allow_inconsistent: FilePatterns,
+    /// Has the one pattern that stands for each path with a `rejection_reason`.
+    rejecting_patterns: Patterns,
 }
 
 /// A list of patterns that selects files, for each of `rules.path_rules`. It is empty if no section has a pattern.
@@ -76,6 +78,7 @@ impl ExclusionMatcher {
             section_patterns: path_patterns,
             always_read,
             allow_inconsistent,
+            rejecting_patterns: Patterns::parse(&["*".to_owned()], false).map_err(RepoError::invalid)?,
         })
     }
 
@@ -194,8 +197,17 @@ impl ExclusionMatcher {
         }
         match self.deciding_policy_pattern(path, is_dir) {
             Some((is_overriding, pattern)) if is_overriding => Some(pattern),
-            policy_match => ignore_file.or(policy_match.map(|(_, pattern)| pattern)),
+            policy_match => ignore_file.or(policy_match.map(|(_, pattern)| pattern)).or_else(|| {
+                self.rejection_reason(path)?;
+                self.rejecting_patterns.list().first()
+            }),
         }
+    }
+
+    /// The reason, if the search for sources has kept a path out of the backup.
+    pub fn rejection_reason(&self, path: &Path) -> Option<&'static str> {
+        let is_waiting = self.rules.waiting_paths.iter().any(|waiting| waiting == path);
+        if is_waiting { Some("it does not fit the storage") } else { self.rules.rejected_paths.get(path).copied() }
     }
 
     /// The pattern of the policy that decides on a path, and whether it overrides ignore files.

@@ -4,6 +4,7 @@
 //! and `rule_record` stores the rules in the manifest, from which `rule_replay` applies them again.
 
 pub(super) mod built_in;
+pub(super) mod container_layers;
 pub(super) mod matcher;
 pub(super) mod protected;
 mod reach;
@@ -13,7 +14,7 @@ mod rule_record;
 pub(crate) mod rule_replay;
 pub(super) mod tool_data;
 
-use std::io;
+use std::{collections::BTreeMap, io};
 
 use env::{Files, files::Kind};
 use patterns::Pattern;
@@ -73,6 +74,13 @@ pub struct BackupRules {
     pub has_added_sources: bool,
     /// The sources of a policy that were not found. The commit records them, so that retention holds their snapshots.
     pub missing_sources: Vec<PathBuf>,
+    /// The sources that the machine has found itself. The objects of a built-in storage in them are excluded.
+    pub found_sources: Vec<PathBuf>,
+    /// The mounts and directories that the search for those sources has rejected, each with the reason. They are
+    /// excluded unless a pattern includes them. The manifest does not record them, because mounts come and go.
+    pub rejected_paths: BTreeMap<PathBuf, &'static str>,
+    /// The new disks and folders that do not fit the storage. Each is excluded in the same way, and is a problem.
+    pub waiting_paths: Vec<PathBuf>,
     /// The default exclusions of a section.
     pub defaults: DefaultExclusions,
     /// Warns of sources that are backed up although an exclusion matches them.

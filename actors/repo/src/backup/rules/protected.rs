@@ -32,7 +32,7 @@ use crate::{
 
 /// The directories of the built-in storage that hold objects: complete ones, those being uploaded, and deleted ones.
 const BUCKETS: &str = "buckets";
-const OBJECT_DIRECTORIES: [&str; 3] = [BUCKETS, "drafts", "trash"];
+pub(super) const OBJECT_DIRECTORIES: [&str; 3] = [BUCKETS, "drafts", "trash"];
 
 /// The protected directories of a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -13,7 +13,8 @@ use env::{
 };
 use protocol::path::{OsStr, Path};
 
-use super::matcher::ExclusionMatcher;
+use super::{matcher::ExclusionMatcher, protected::OBJECT_DIRECTORIES};
+use crate::data_dirs::DataDir;
 
 /// The directories in which Snapper, btrbk and file servers keep their snapshots, each with a device number of its own.
 const SNAPSHOT_DIRECTORIES: [&str; 6] =
@@ -32,7 +33,7 @@ const VOLUME_CONTENT: &str = "_data";
 
 /// A container engine. Docker stands for containerd too.
 #[derive(Clone, Copy)]
-enum ContainerEngine {
+pub(super) enum ContainerEngine {
     Docker,
     Podman,
 }
@@ -52,6 +53,12 @@ pub fn exclusion_reason(
     if let Some(tool_dir) = tool_dir_if_snapshot(parent_dir, path, metadata) {
         // A user who names a source inside the tool's directory wants those snapshots.
         return (!source.starts_with(tool_dir)).then_some("it holds a file system snapshot");
+    }
+    let has_objects = OBJECT_DIRECTORIES.iter().any(|name| path.ends_with(name))
+        && matcher.rules().found_sources.iter().any(|found| found == source)
+        && DataDir::recognize(parent_dir, None).is_some_and(DataDir::is_storage);
+    if has_objects && is_writable_only_by_owner(parent_dir) {
+        return Some("it belongs to a storage of backups");
     }
     let engine = engine_of_layers(parent_dir, path)?;
     let is_unwanted = matcher.rules_at(path).any(|rules| match engine {
@@ -151,7 +158,7 @@ fn is_snapper_snapshot(parent_dir: &dyn Directory, name: &str, metadata: &Metada
 
 /// The container engine, if the directory `path` in `root` has its image layers or their index, which is useless
 /// without them. The engine's other files in `root` must confirm the name.
-fn engine_of_layers(root: &dyn Directory, path: &Path) -> Option<ContainerEngine> {
+pub(super) fn engine_of_layers(root: &dyn Directory, path: &Path) -> Option<ContainerEngine> {
     let name = file_name_str(path)?;
     let is_docker = |driver: &str| has_path(root, "volumes") && has_path(root, &format!("image/{driver}/layerdb"));
     let is_podman =
@@ -191,7 +198,7 @@ fn open_subdirectory(parent_dir: &dyn Directory, name: &str) -> Option<Arc<dyn D
 }
 
 /// Whether a relative path exists below a directory.
-fn has_path(directory: &dyn Directory, relative: &str) -> bool {
+pub(super) fn has_path(directory: &dyn Directory, relative: &str) -> bool {
     match relative.split_once('/') {
         Some((name, rest)) => {
             open_subdirectory(directory, name).is_some_and(|subdirectory| has_path(&*subdirectory, rest))

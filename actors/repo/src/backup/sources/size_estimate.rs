@@ -1,7 +1,7 @@
-//! Estimates the size of a backup for the progress display, when no earlier snapshot gives it.
+//! Estimates the size of a backup for the progress display, and that of a new disk before it is backed up.
 //!
-//! Invariant: nothing depends on the estimate. It opens no file that is backed up, skips inaccessible entries, and
-//! works in short steps so that it stops soon after it is cancelled.
+//! Invariant: it opens no file that is backed up, skips inaccessible entries, and works in short steps so that it stops
+//! soon after it is cancelled.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -43,6 +43,34 @@ pub async fn estimate_size(
     rules: &BackupRules,
     progress: &RunProgress,
 ) -> Option<SuspendedSizeEstimate> {
+    SuspendedSizeEstimate(new_estimator(files, blocking, sources, rules).await?).resume(blocking, progress).await
+}
+
+/// The bytes that the files to back up in a directory take on their disk. The count stops once it exceeds `limit`.
+#[env::boxed]
+pub async fn measure_size(
+    files: Arc<dyn Files>,
+    blocking: &dyn Blocking,
+    directory: &Path,
+    rules: &BackupRules,
+    limit: u64,
+    progress: &RunProgress,
+) -> u64 {
+    let Some(mut estimator) = new_estimator(files, blocking, &[directory.into()], rules).await else { return 0 };
+    while !estimator.has_finished() && estimator.allocated_bytes <= limit {
+        progress.record_access(Some(estimator.open_directories.last().map_or(directory, |frame| &frame.path)));
+        estimator = run_blocking(blocking, move || estimator.step()).await;
+    }
+    progress.record_access(None);
+    estimator.allocated_bytes
+}
+
+async fn new_estimator(
+    files: Arc<dyn Files>,
+    blocking: &dyn Blocking,
+    sources: &[PathBuf],
+    rules: &BackupRules,
+) -> Option<Box<SizeEstimator>> {
     let source_files = files.clone();
     let paths = sources.to_vec();
     let rules = rules.clone();
@@ -62,8 +90,9 @@ pub async fn estimate_size(
         open_directories: Vec::new(),
         file_count: 0,
         bytes: 0,
+        allocated_bytes: 0,
     };
-    SuspendedSizeEstimate(Box::new(estimator)).resume(blocking, progress).await
+    Some(Box::new(estimator))
 }
 
 /// An unfinished count. A backup that has passed its small files may take days for the large ones.
@@ -76,18 +105,12 @@ impl SuspendedSizeEstimate {
     pub async fn resume(self, blocking: &dyn Blocking, progress: &RunProgress) -> Option<Self> {
         let Self(mut estimator) = self;
         let mut steps_falling_behind = 0;
-        while !(estimator.pending_sources.is_empty() && estimator.open_directories.is_empty()) {
+        while !estimator.has_finished() {
             if steps_falling_behind == STEPS_BEHIND_MAX {
                 return Some(Self(estimator));
             }
             let lag_before = estimator.files_behind_backup(progress);
-            estimator = run_blocking(blocking, move || {
-                for _ in 0..STEP_NAMES {
-                    estimator.examine_next_entry();
-                }
-                estimator
-            })
-            .await;
+            estimator = run_blocking(blocking, move || estimator.step()).await;
             steps_falling_behind =
                 if estimator.files_behind_backup(progress) > lag_before { steps_falling_behind + 1 } else { 0 };
         }
@@ -108,6 +131,8 @@ struct SizeEstimator {
     open_directories: Vec<EstimatorFrame>,
     file_count: u64,
     bytes: u64,
+    /// The bytes without holes, and with a file of several links counted once.
+    allocated_bytes: u64,
 }
 
 struct EstimatorFrame {
@@ -120,12 +145,23 @@ struct EstimatorFrame {
 }
 
 impl SizeEstimator {
+    fn has_finished(&self) -> bool {
+        self.pending_sources.is_empty() && self.open_directories.is_empty()
+    }
+
+    fn step(mut self: Box<Self>) -> Box<Self> {
+        for _ in 0..STEP_NAMES {
+            self.examine_next_entry();
+        }
+        self
+    }
+
     fn files_behind_backup(&self, progress: &RunProgress) -> u64 {
         progress.files.get().saturating_sub(self.file_count)
     }
 
     /// Examines the next entry, or starts the next source. The result only allows `?`: an entry that cannot be read is
-    /// skipped, because nothing but the progress display depends on the estimate.
+    /// skipped, because the backup will report it.
     fn examine_next_entry(&mut self) -> Option<()> {
         let Some(frame) = self.open_directories.last_mut() else {
             let source = self
@@ -154,8 +190,14 @@ impl SizeEstimator {
     }
 
     fn add_if_file(&mut self, metadata: &Metadata) -> Option<()> {
-        self.file_count += u64::from(metadata.kind == Kind::File);
-        (metadata.kind == Kind::File).then(|| self.bytes = self.bytes.saturating_add(metadata.len))
+        if metadata.kind != Kind::File {
+            return None;
+        }
+        self.file_count += 1;
+        self.bytes = self.bytes.saturating_add(metadata.len);
+        let own_share = metadata.len.min(metadata.allocated) / metadata.links.max(1);
+        self.allocated_bytes = self.allocated_bytes.saturating_add(own_share);
+        Some(())
     }
 
     /// Lists a directory and makes it the current one. Returns `None` if it is unreadable or its contents are excluded.

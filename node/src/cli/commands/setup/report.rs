@@ -179,7 +179,7 @@ impl SetupSummary<'_> {
         // Only the first run knows that nobody has changed the policy.
         if outcome.token.is_some() {
             let chosen = &state.choices.sources;
-            let sources = if chosen.is_empty() { this_machine::default_sources() } else { chosen.clone() }.join(", ");
+            let sources = this_machine::sources_text(chosen);
             lines.push(match state.own_sources.as_ref().filter(|own| !own.is_empty()) {
                 Some(own) => format!("Folders    {} here; {sources} on other Linux machines", own.join(", ")),
                 None if chosen.is_empty() => format!("Folders    {sources} on each Linux machine"),

@@ -38,10 +38,19 @@ use crate::service::manager;
 
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// The folders that a machine backs up unless a policy names others.
+/// The listed folders of the default sources.
 pub fn default_sources() -> Vec<String> {
     let defaults = policy::field("sources").map(|field| field.default_on(System::Linux));
     defaults.unwrap_or_default().iter().map(|path| (*path).to_owned()).collect()
+}
+
+/// The sources of a Linux machine in words, if the cluster's policy has these.
+pub fn sources_text(cluster_sources: &[String]) -> String {
+    if cluster_sources.is_empty() {
+        format!("{} and {}", default_sources().join(", "), policy::OTHER_LOCAL_DATA)
+    } else {
+        cluster_sources.join(", ")
+    }
 }
 
 pub fn data_dir() -> Result<PathBuf, CliError> {
@@ -54,7 +63,7 @@ pub async fn ask_sources(cluster_sources: &[String]) -> Result<Option<Vec<String
     if node_host::is_in_own_image() || data_dir()?.join(env::client_files::KEYS).exists() {
         return Ok(None);
     }
-    let inherited = if cluster_sources.is_empty() { default_sources() } else { cluster_sources.to_vec() }.join(", ");
+    let inherited = sources_text(cluster_sources);
     // Only root can read the default sources.
     let home = if cluster_sources.is_empty() && !os::is_elevated() { os::home_dir() } else { None };
     let proposed = home.map_or_else(|| inherited.clone(), |home| home.display().to_string());

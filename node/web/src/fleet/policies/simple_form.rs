@@ -42,6 +42,7 @@ struct JobSettingsPage {
     was: SimpleSettings,
     plans: Vec<MenuChoice>,
     built_in_exclusions: Vec<String>,
+    keeps_default_sources: bool,
     /// The name of each job of the machine, and whether the form shows it.
     tabs: Vec<(JobName, bool)>,
     error: Option<PageError>,
@@ -121,6 +122,7 @@ impl JobSettingsPage {
             plans: was.retention_plans(&present),
             was,
             built_in_exclusions: exclusions(&present, true),
+            keeps_default_sources: present.keeps_default_sources(),
             tabs: names.iter().map(|name| (name.clone(), *name == job)).collect(),
             error: None,
             page,

@@ -65,6 +65,7 @@ pub(crate) struct MenuChoice {
 pub(crate) struct JobSettingsSummary {
     pub(crate) job: JobName,
     pub(crate) folders: Vec<String>,
+    pub(crate) keeps_default_sources: bool,
     pub(crate) excluded: Vec<String>,
     pub(crate) more_excluded: usize,
     pub(crate) schedule: String,
@@ -75,11 +76,13 @@ impl JobSettingsSummary {
     pub(crate) fn of_jobs(machine: &PolicyLayers) -> Vec<Self> {
         let mut summaries = Vec::new();
         for job in machine.jobs() {
-            let settings = SimpleSettings::of(&job.layers.resolve());
+            let resolved = job.layers.resolve();
+            let settings = SimpleSettings::of(&resolved);
             let excluded = nonblank_lines(&settings.exclude);
             summaries.push(Self {
                 job: job.name,
                 folders: nonblank_lines(&settings.folders).into_iter().map(safe_text).collect(),
+                keeps_default_sources: resolved.keeps_default_sources(),
                 excluded: excluded.iter().copied().take(EXCLUDED_SHOWN_MAX).map(safe_text).collect(),
                 more_excluded: excluded.len().saturating_sub(EXCLUDED_SHOWN_MAX),
                 schedule: settings.schedule_label(),

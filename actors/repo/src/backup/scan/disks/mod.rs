@@ -20,7 +20,12 @@ use super::{exclusions::WalkRules, output::report::WalkReport};
 use crate::{backup::rules::BackupRules, keys::RepoKeys, paths, view::snapshot::Snapshot};
 
 /// Containers and services mount and unmount file systems below these directories all the time.
-const TRANSIENT_MOUNT_DIRS: [&str; 4] = ["/run/user", "/snap", "/var/lib", "/var/snap"];
+const TRANSIENT_MOUNT_DIRS: [&str; 3] = ["/run/user", "/snap", "/var/snap"];
+/// So do these programs, below their directories in `/var/lib`.
+const MOUNTING_PROGRAMS: &str = "buildkit ceph containerd containers docker flatpak incus k0s kubelet lxc lxd machines \
+                                 mock nfs os-prober rancher schroot snapd";
+/// The directories of those programs to which an admin may give a disk.
+const PROGRAM_DATA_DIRS: [&str; 3] = ["containers/storage", "containers/storage/volumes", "docker/volumes"];
 /// Directories with these names hold file system snapshots, which a wildcard may match while they are rotated.
 const SNAPSHOT_DIR_NAMES: [&str; 3] = [".snapshots", ".zfs", "snapshots"];
 /// The name that stands for the sources that were added to a series. No mount point has it, because it is relative.
@@ -168,6 +173,12 @@ impl CoverageTracker {
         for source in &rules.missing_sources {
             self.record_missing(source);
         }
+        for path in &rules.waiting_paths {
+            report.add_problem(
+                path,
+                "it is new and does not fit the storage; an admin must add it to the policy's `sources` or `exclude`",
+            );
+        }
         // The added sources are recorded as if they were a disk. If an earlier release continues the series without
         // them, retention sees a missing disk and keeps the snapshots that have them.
         if rules.has_added_sources {
@@ -195,14 +206,23 @@ impl CoverageTracker {
         let names_below_source = || path.iter().skip(source_depth);
         let is_below_source = names_below_source().next().is_some();
 
-        let is_in_transient =
-            is_below_source && TRANSIENT_MOUNT_DIRS.iter().any(|directory| path.starts_with(directory));
+        let is_in_transient = is_below_source && (is_mounted_by_program(path) || rules.is_in_layers(path));
         let is_hidden = names_below_source().any(|name| name.as_encoded_bytes().starts_with(b"."));
         let mut ancestor_names = path.parent().into_iter().flat_map(|parent| parent.iter());
         let is_in_snapshots = ancestor_names.any(|name| SNAPSHOT_DIR_NAMES.iter().any(|directory| name == *directory));
         let leads_to_link_target = self.disks.link_targets.iter().any(|target| target.starts_with(path));
         is_in_transient || is_hidden || is_in_snapshots || leads_to_link_target
     }
+}
+
+/// Whether a mount point lies where a program makes and removes its own mounts.
+fn is_mounted_by_program(path: &Path) -> bool {
+    let Ok(below_var_lib) = path.strip_prefix("/var/lib") else {
+        return TRANSIENT_MOUNT_DIRS.iter().any(|directory| path.starts_with(directory));
+    };
+    let is_inside = |program: &str| below_var_lib.starts_with(program) && below_var_lib != Path::new(program);
+    MOUNTING_PROGRAMS.split(' ').any(is_inside)
+        && !PROGRAM_DATA_DIRS.iter().any(|directory| below_var_lib == Path::new(directory))
 }
 
 fn push_unless_full(digests: &mut Vec<u64>, digest: u64) {

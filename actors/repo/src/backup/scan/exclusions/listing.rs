@@ -50,7 +50,8 @@ impl WalkRules {
             }
             return Ok(IncludedNames { names: Names::default(), has_all_names: false });
         }
-        if let Some(subdirectories) = self.list_skeleton(path, directory, metadata, report) {
+        let selected = self.list_skeleton(path, directory, metadata, report);
+        if let Some(subdirectories) = selected.or_else(|| self.list_layers(path, directory, report)) {
             return Ok(IncludedNames { names: subdirectories?, has_all_names: false });
         }
 

@@ -5,6 +5,7 @@
 
 pub(super) mod dropped_paths;
 mod excluded_sources;
+mod layers;
 pub(super) mod listing;
 mod skeletons;
 
@@ -20,7 +21,7 @@ use protocol::{
     path::Path,
 };
 
-use self::{excluded_sources::ExcludedSources, skeletons::OpenSkeleton};
+use self::{excluded_sources::ExcludedSources, layers::LayerRoutes, skeletons::OpenSkeleton};
 use super::{
     directory::{DirectoryStack, frame::ScanFrame},
     is_directory,
@@ -73,6 +74,7 @@ pub struct WalkRules {
     /// The ignore files of the open directories, deepest last, each with the stack depth of its directory.
     ignore_files: Vec<(usize, Arc<IgnoreFile>)>,
     skeleton: Option<OpenSkeleton>,
+    layer_routes: LayerRoutes,
     excluded_sources: ExcludedSources,
     options_review: OptionsReview,
 }
@@ -94,6 +96,7 @@ impl WalkRules {
             matcher_sources: Vec::new(),
             ignore_files: Vec::new(),
             skeleton: None,
+            layer_routes: LayerRoutes::new(),
             excluded_sources: ExcludedSources::default(),
         }
     }
@@ -220,7 +223,8 @@ impl WalkRules {
         };
         // A default pattern may keep the directory itself, and exclude only its files.
         if let Some(pattern) = &exclusion.default_pattern
-            && self.enter_skeleton(parent_dir, path, pattern, &exclusion.reason)
+            && (self.enter_skeleton(parent_dir, path, pattern, &exclusion.reason)
+                || self.enter_layers(parent_dir, path))
         {
             return None;
         }
@@ -268,6 +272,7 @@ impl WalkRules {
                 self.warn_if_anchored_at_source(path, &|| *is_dir, sources, deciding_pattern, ignore_pattern);
                 format!("it matches '{text}' on the command line")
             }
+            _ if let Some(reason) = self.matcher.rejection_reason(path) => reason.into(),
             _ => {
                 let mut defaults = self.matcher.rules_at(path).flat_map(|rules| &rules.defaults.patterns);
                 default_pattern = defaults.find(|default| *default == text).cloned();
@@ -279,7 +284,7 @@ impl WalkRules {
 
     /// The reason, if an entry is another tool's snapshot or layers, and no pattern includes it again.
     pub fn exclusion_as_tool_data(
-        &self,
+        &mut self,
         parent_dir: &dyn Directory,
         path: &Path,
         metadata: &Metadata,
@@ -290,7 +295,7 @@ impl WalkRules {
         let ignore_file_pattern = None;
         let deciding_pattern = self.matcher.deciding_pattern(path, &is_dir, &self.matcher_sources, ignore_file_pattern);
         let is_included_again = deciding_pattern.is_some_and(|pattern| pattern.is_negated);
-        (!is_included_again).then(|| reason.into())
+        (!is_included_again && !self.enter_layers(parent_dir, path)).then(|| reason.into())
     }
 
     /// The reason, if an entry is a protected directory or file, or is too large.
