@@ -134,8 +134,6 @@ impl Health {
     const SILENCE: u32 = 2;
     /// The empty extension of a client that has not come back.
     const AWAITED: u32 = 90;
-    /// The extension that has the result of `allowance`.
-    const ALLOWANCE: u32 = 110;
 
     /// Whether the client has neither reported nor backed up since the cluster was rebuilt.
     pub fn is_awaited_since_rebuild(&self) -> bool {
@@ -146,19 +144,6 @@ impl Health {
     pub fn with_awaited_since_rebuild(mut self, is_awaited: bool) -> Self {
         if is_awaited {
             self.more.set(Self::AWAITED, &());
-        }
-        self
-    }
-
-    /// The bytes that the client can still store before its storage is full or a quota is reached, if that is known.
-    pub fn allowance(&self) -> Option<u64> {
-        self.more.read("health", Self::ALLOWANCE).ok().flatten()
-    }
-
-    /// The same health, with the bytes that the client may still store.
-    pub fn with_allowance(mut self, bytes: Option<u64>) -> Self {
-        if let Some(bytes) = &bytes {
-            self.more.set(Self::ALLOWANCE, bytes);
         }
         self
     }

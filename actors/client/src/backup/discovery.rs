@@ -144,32 +144,38 @@ impl SourceSearch<'_> {
         let is_lasting =
             |mount: &&Mount| mount.is_permanent || self.is_in_scope(&mount.point) || self.listed.contains(&mount.point);
         let is_root = |mount: &Mount| mount.point.parent().is_none();
-        let mounts: Vec<&Mount> = self
+        let mut mounts: Vec<&Mount> = self
             .local_mounts()
             .filter(is_lasting)
             .filter(|mount| is_root(mount) || self.is_stored(&mount.point))
             .collect();
+        mounts.sort_by_key(|mount| (self.is_in_scope(&mount.point), !mount.is_permanent, mount.root.iter().count()));
 
+        // Only a mount that stays can be the reason to drop a later one, so that no file loses both of its paths.
+        let mut kept: Vec<&Mount> = Vec::new();
         let mut duplicates = Vec::new();
-        for (inner_age, inner) in mounts.iter().enumerate() {
-            for (outer_age, outer) in
-                mounts.iter().enumerate().filter(|(_, outer)| outer.file_system == inner.file_system)
-            {
-                let Ok(relative) = inner.root.strip_prefix(&outer.root) else { continue };
-                let other_path: PathBuf = outer.point.iter().chain(relative).collect();
-                let is_hidden = self.mount_containing(&other_path) != Some(*outer);
-                if inner_age == outer_age || is_hidden || !self.is_stored(&other_path) {
-                    continue;
-                }
-                let rank = |path: &Path, mount: &Mount, age: usize| {
-                    (self.is_in_scope(path), !mount.is_permanent, mount.root.iter().count(), age)
-                };
-                let keeps_inner = rank(&inner.point, inner, inner_age) < rank(&other_path, outer, outer_age);
-                duplicates.push(if keeps_inner { other_path } else { inner.point.clone() });
+        for mount in mounts {
+            let same_files = kept.iter().filter(|earlier| earlier.file_system == mount.file_system);
+            let stays = |path: &PathBuf| self.is_stored(path) && !is_within(path, &duplicates);
+            let original = same_files.clone().find_map(|earlier| self.path_through(earlier, mount).filter(stays));
+            if original.is_some() && self.is_in_scope(&mount.point) {
+                duplicates.push(mount.point.clone());
+                continue;
+            }
+            duplicates.extend(original);
+            duplicates.extend(same_files.filter_map(|earlier| self.path_through(mount, earlier)));
+            duplicates.retain(|path| self.is_in_scope(path));
+            if !duplicates.contains(&mount.point) {
+                kept.push(mount);
             }
         }
-        duplicates.retain(|path| self.is_in_scope(path));
         duplicates
+    }
+
+    /// The path at which `outer` shows the directory that is mounted as `inner`, if it does.
+    fn path_through(&self, outer: &Mount, inner: &Mount) -> Option<PathBuf> {
+        let path: PathBuf = outer.point.iter().chain(inner.root.strip_prefix(&outer.root).ok()?).collect();
+        (self.mount_containing(&path) == Some(outer)).then_some(path)
     }
 
     /// Tells a directory with data from an empty one, and from one that only serves as a storage or a copy.

@@ -148,6 +148,18 @@ fn files_behind_a_bind_mount_are_stored_once() {
 }
 
 #[test]
+fn top_of_a_pool_adds_only_the_subvolumes_that_are_not_mounted() {
+    let mut machine = Machine::with_data(&["/data", "/mnt/pool/@", "/mnt/pool/@data", "/mnt/pool/@other"])
+        .bind("/data", ("/", "@data"), true)
+        .bind("/mnt/pool", ("/", ""), false);
+    machine.mounts[0].root = "@".into();
+
+    let request = machine.request(&[]);
+    assert_eq!(text(&request.rules.found_sources), "/data /mnt/pool");
+    assert_eq!(text(request.rules.rejected_paths.keys()), "/mnt/pool/@ /mnt/pool/@data");
+}
+
+#[test]
 fn policies_add_to_the_search_and_take_from_it() {
     let machine = Machine::with_data(&["/data", "/work", "/opt", "/nas"]).mount("/data", Local).mount("/nas", Network);
     for (change, sources) in [

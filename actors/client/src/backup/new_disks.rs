@@ -36,9 +36,7 @@ impl Client {
             let timeout = request.retry_policy.timeout;
             let list = || self.link.call(wire::ListClients { after: None });
             let own_status = self.retry_until_timeout(timeout, progress, cancel, list).await?;
-            let allowance =
-                own_status.items.first().and_then(ClientStatus::health).and_then(|health| health.allowance());
-            if let Some(allowance) = allowance {
+            if let Some(allowance) = own_status.items.first().and_then(ClientStatus::allowance) {
                 let stored = self.stored_paths(configuration, request, progress, cancel).await?;
                 new.retain(|found| !stored.contains(*found));
                 let judged = cancel.run_until_cancelled(self.paths_beyond(allowance, &new, sources, progress)).await;

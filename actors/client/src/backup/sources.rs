@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use control::policy::{PolicyLayers, SettingOrigin, shown_value};
+use control::policy::{OTHER_LOCAL_DATA, PolicyLayers, SettingOrigin, shown_value};
 use env::{
     Env, Files,
     files::{Kind, Metadata, Mount},
@@ -101,7 +101,8 @@ impl ResolvedSources {
         if resolved.falls_back_to_default_sources() {
             let defaults: Vec<String> = resolved.items("sources").iter().map(|item| shown_value(&item.text)).collect();
             progress.warn(format!(
-                "The policy's sources are for another system, so this machine backs up its defaults: {}.",
+                "The policy's sources are for another system, so this machine backs up its defaults: {} and \
+                 {OTHER_LOCAL_DATA}.",
                 defaults.join(", ")
             ));
         }

@@ -158,8 +158,6 @@ impl HealthJudge {
         keep_worst_of_each_kind(&mut issues);
         advise_recovery_first(&mut issues);
 
-        let storage = selection.as_ref().ok().and_then(|selection| selection.storage(records).ok());
-        let allowance = storage.and_then(|storage| machine.allowance(ledger, storage, &self.observed));
         let report = machine.report.map(|report| ClientReport { answers: Vec::new(), ..report.clone() }.with_runs(&[]));
         let mut health = Health {
             tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.attributes.tags),
@@ -189,7 +187,7 @@ impl HealthJudge {
             Some(newest_copied.map(|at| ledger.corrected_time(at)))
         };
         let health = health.with_silence(silence).with_running(machine.running_backup).with_newest_copied(copied);
-        let health = health.with_awaited_since_rebuild(machine.is_awaited).with_allowance(allowance);
+        let health = health.with_awaited_since_rebuild(machine.is_awaited);
         Some((health.with_jobs(&jobs.named_jobs), policy))
     }
 

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use protocol::{
     ids::{ClientId, RepositoryId},
     record::Storage,
-    replicated::{Cause, HealthIssue},
+    replicated::{Cause, Enrollment, HealthIssue},
     wire::{RunningBackup, StorageCopies},
 };
 
-use super::{MachineFacts, table::describe_kind};
-use crate::{Ledger, problem::machines};
+use super::{HealthJudge, MachineFacts, table::describe_kind};
+use crate::{Ledger, RecordSet, policy::SelectedPolicies, problem::machines};
 
 /// An orchestrator's recent observations.
 #[derive(Debug, Default)]
@@ -41,6 +41,23 @@ pub fn is_storage_issue(issue: &HealthIssue) -> bool {
     describe_kind(issue.kind.clone()).is_of_storage
 }
 
+impl HealthJudge {
+    /// The bytes that a client can still store before its storage is full or a quota is reached. `None` if nothing is
+    /// known to limit them.
+    pub fn allowance(&self, records: &RecordSet, ledger: &Ledger, enrollment: &Enrollment) -> Option<u64> {
+        let selection = SelectedPolicies::of(records, enrollment).ok()?;
+        let storage = selection.storage(records).ok()?;
+        let values = selection.layers().resolve().values();
+        let limits = [
+            self.observed.free_bytes.get(&storage.repository).copied(),
+            storage.capacity().map(|limit| limit.saturating_sub(ledger.stored_bytes(&storage.repository))),
+            values.quota.map(|limit| limit.saturating_sub(ledger.bytes_of_client(&enrollment.client))),
+            values.domain_quota.map(|limit| limit.saturating_sub(ledger.bytes_of_domain(&enrollment.domain))),
+        ];
+        limits.into_iter().flatten().min()
+    }
+}
+
 impl MachineFacts<'_> {
     /// The issue of a client whose storage accepts no backups.
     pub(super) fn blocked_storage_issue(
@@ -55,19 +72,6 @@ impl MachineFacts<'_> {
             None if self.wait_cause() == Some(Cause::STORAGE_FULL) => Some(machines::uploads_refused(&storage.name)),
             Some(StorageAvailability::HasSpace) | None => None,
         }
-    }
-
-    /// The bytes that the client can still store before its storage is full or a quota is reached. `None` if nothing is
-    /// known to limit them.
-    pub(super) fn allowance(&self, ledger: &Ledger, storage: &Storage, observed: &HealthObservations) -> Option<u64> {
-        let values = &self.policy.values;
-        let limits = [
-            observed.free_bytes.get(&storage.repository).copied(),
-            storage.capacity().map(|limit| limit.saturating_sub(ledger.stored_bytes(&storage.repository))),
-            values.quota.map(|limit| limit.saturating_sub(self.totals.bytes)),
-            values.domain_quota.map(|limit| limit.saturating_sub(ledger.bytes_of_domain(&self.enrollment.domain))),
-        ];
-        limits.into_iter().flatten().min()
     }
 
     /// The reason why the running backup waits.

@@ -127,6 +127,9 @@ pub async fn list_clients(
         if calling_machine.is_some() && has_returned_backups(&records, &ledger, &status) {
             status.set_returned_backups();
         }
+        if let Some(bytes) = calling_machine.and_then(|_| judge.allowance(&records, &ledger, enrollment)) {
+            status.set_allowance(bytes);
+        }
         status
     };
     let only_visible_client = calling_machine.or(caller.owned_client());
