@@ -81,24 +81,11 @@ pub struct ReturnedBackups {
 }
 
 impl ClientStatus {
-    /// The extension that has the result of `allowance`.
-    const ALLOWANCE: u32 = 110;
     const RETURNED: u32 = 92;
 
     /// Whether a copy has returned unlisted backups that may be newer than the client's snapshots.
     pub fn has_returned_backups(&self) -> bool {
         self.more.get(Self::RETURNED).is_some()
-    }
-
-    /// The bytes that the client can still store before its storage is full or a quota is reached. Only a client's own
-    /// status has them, and only if a limit is known.
-    pub fn allowance(&self) -> Option<u64> {
-        self.more.read("client", Self::ALLOWANCE).ok().flatten()
-    }
-
-    /// Records the bytes that the client can still store.
-    pub fn set_allowance(&mut self, bytes: u64) {
-        self.more.set(Self::ALLOWANCE, &bytes);
     }
 
     /// Marks the client for `has_returned_backups`.

@@ -240,7 +240,8 @@ pub fn disk_waiting(client: &str, waiting: &WaitingDisks) -> HealthIssue {
     }
 
     let path = shown_value(stored_path);
-    let others = if waiting.count > 1 { format!(", nor are {} more", waiting.count - 1) } else { String::new() };
+    let others =
+        if waiting.count > 1 { format!(" (one of {} disks or folders)", waiting.count) } else { String::new() };
     ProblemText::new(format!("{path} is not backed up{others}, because the storage has too little space."))
         .step(format!("To back it up all the same, run {}.", Cure::SetForClient(client, &format!("sources+={path}"))))
         .otherwise(format!("To do without it, run {}.", Cure::SetForClient(client, &format!("exclude+={path}"))))

@@ -59,7 +59,9 @@ impl DroppedPathDetector {
         matcher: &ExclusionMatcher,
         report: &mut WalkReport,
     ) {
-        if parent_entries.is_empty() {
+        let was_bare_mount_point =
+            matcher.rejection_reason(path).is_some() && !parent_entries.iter().any(is_nonempty_directory);
+        if parent_entries.is_empty() || was_bare_mount_point {
             return;
         }
         let was_within_limit =
