@@ -3,7 +3,7 @@
 use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use jiff::tz::TimeZone;
-use protocol::path::PathBuf;
+use protocol::path::{Path, PathBuf};
 
 use crate::{
     Disk, Files,
@@ -59,11 +59,30 @@ pub trait Host: Send + Sync {
     fn remove_snapshots(&self, _disk: &dyn Disk) -> Vec<String> {
         Vec::new()
     }
+    /// Begins an online copy of each running database server in the scope that no file system snapshot covers, and
+    /// returns the files that one walk must read. Blocks.
+    fn begin_online_copies(&self, scope: &OnlineCopyScope<'_>) -> Arc<dyn Files> {
+        scope.files.clone()
+    }
     /// Describes the disks in a file, for a backup whose sources include the root directory. The error is a warning for
     /// the user. Blocks.
     fn record_disk_layout(&self, _sources: &[PathBuf]) -> Result<(), String> {
         Ok(())
     }
+}
+
+/// The part of a machine that a walk will read.
+pub struct OnlineCopyScope<'a> {
+    /// The files, which may be in file system snapshots.
+    pub files: &'a Arc<dyn Files>,
+    /// The same files without snapshots.
+    pub live_files: &'a dyn Files,
+    /// The paths under which the walk reads a path without symbolic links, unless an ignore file excludes it.
+    pub walked_paths: &'a dyn Fn(&Path) -> Vec<PathBuf>,
+    /// Whether the policy accepts inconsistent files in a directory.
+    pub allows_inconsistent: &'a dyn Fn(&Path) -> bool,
+    /// Reports that the copy of a directory is being prepared. Returns false once the backup is cancelled.
+    pub keeps_going: &'a dyn Fn(&Path) -> bool,
 }
 
 /// The messages of a hook after which a backup can go on.

@@ -38,7 +38,8 @@
 //! - `pipeline` has the actors that read, encrypt, write and upload. `assembly` builds packs, trees and index segments,
 //!   and `resume` keeps checkpoints and uncommitted packs.
 //! - `import` feeds another program's entries into a backup, `fs_snapshot` redirects a backup's reads into file system
-//!   snapshots, and `shortfall` accounts for the data that it has not read.
+//!   snapshots, `online_copies` has running databases copied, and `shortfall` accounts for the data that it has not
+//!   read.
 //!
 //! ## Inside `restore`
 //!
@@ -93,7 +94,8 @@ pub use backup::{
     BackupCheckpoint, BackupOutcome, BackupRules, BackupRun, BackupStream, DefaultExclusions, DryRunEntry,
     DryRunListener, DryRunOutcome, EntrySource, FsSnapshotFiles, FsSnapshotPlan, ImportEntry, ImportKind,
     ImportMetadata, ImportOrigin, NoPackJournal, PackJournal, ProtectedDirs, SkeletonShape, StoredPack,
-    SuspendedSizeEstimate, UnreadDataCounts, backup, dry_run, estimate_size, from_kopia_pattern, is_unnamed_snapshot,
+    SuspendedSizeEstimate, UnreadDataCounts, backup, begin_online_copies, dry_run, estimate_size, from_kopia_pattern,
+    is_unnamed_snapshot,
 };
 pub use chunker::ChunkCutter;
 pub use contains::{PathSearch, search_path};

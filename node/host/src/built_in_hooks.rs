@@ -11,7 +11,7 @@ use crate::text_file;
 pub(crate) const PROGRAM_VARIABLE: &str = "NUTHATCH_PROGRAM";
 
 const CONTAINERS_SCRIPT: &str = include_str!("../../../deploy/actions/containers");
-const DATABASES_SCRIPT: &str = include_str!("../../../deploy/actions/dump-databases");
+pub(crate) const DATABASES_SCRIPT: &str = include_str!("../../../deploy/actions/dump-databases");
 
 /// A hook whose script is part of the program.
 #[derive(Debug, Clone, Copy)]

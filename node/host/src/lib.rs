@@ -5,6 +5,7 @@
 //! - Most modules implement one trait for each system. They include file system snapshots (`fs_snapshot`), shadow
 //!   copies (`shadow_copy`), the files of a container's host, and WebSocket tunnels (`tunnel`).
 //! - `disk_layout` makes the script that recreates a disk layout, and `built_in_hooks` has the built-in hooks.
+//! - `host/databases` makes consistent copies of running database servers.
 //! - `notify` delivers alerts, and `proxy` is the support for an HTTP proxy.
 //! - `secrets` encrypts key files with a passphrase, below all code that reads or writes them.
 //! - `text` and `human` escape and format text.

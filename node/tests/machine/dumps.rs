@@ -1,4 +1,4 @@
-//! The built-in hooks, against real database servers and containers.
+//! Online copies and the built-in hooks, against real database servers and containers.
 
 use std::process::Command;
 
@@ -43,4 +43,32 @@ fn containers_are_dumped_under_writes_and_the_dumps_load() {
 #[ignore = "needs root and Debian's podman"]
 fn containers_are_read_while_stopped_and_start_again_after_a_crash() {
     run_with_podman("stops");
+}
+
+fn run_without_hooks(case: &str) {
+    run_script("online_copies.sh", env!("CARGO_BIN_EXE_nuthatch"), case);
+}
+
+#[test]
+#[ignore = "needs root and Debian's postgresql"]
+fn online_copies_of_postgresql_under_load_start_and_are_consistent() {
+    run_without_hooks("postgresql_under_load");
+}
+
+#[test]
+#[ignore = "needs root and Debian's postgresql"]
+fn online_copies_of_postgresql_cover_a_standby_and_report_obstacles() {
+    run_without_hooks("postgresql_obstacles");
+}
+
+#[test]
+#[ignore = "needs root and Debian's mariadb-server"]
+fn online_copies_of_mariadb_under_load_load_and_are_consistent() {
+    run_without_hooks("mariadb_under_load");
+}
+
+#[test]
+#[ignore = "needs root and Debian's mariadb-server"]
+fn online_copies_of_mariadb_report_obstacles_and_spare_live_tables() {
+    run_without_hooks("mariadb_obstacles");
 }

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use actors_net::AGENT;
+use env::Files;
 use protocol::{
     format::keys::KeeperKey,
     replicated::{Lease, cluster_version},
@@ -23,13 +24,16 @@ impl LeasedBackup<'_> {
     pub(super) async fn back_up_part(
         &self,
         lease: &Lease,
+        files: Arc<dyn Files>,
         parts: &PartTotals,
         checkpoint: &mut Option<BackupCheckpoint>,
     ) -> Result<BackupOutcome, RepoError> {
-        let context = self.upload_context(lease, checkpoint.is_some()).await?;
+        let mut context = self.upload_context(lease, checkpoint.is_some()).await?;
+        context.files = files;
         self.register_keeper_key(context.keys.keeper_key()).await?;
 
-        let parameters = self.part_parameters(lease, parts).await;
+        let mut parameters = self.part_parameters(lease, parts).await;
+        parameters.rules.has_online_copies = !Arc::ptr_eq(&context.files, &self.files);
         let wind_up = parameters.end_part.clone();
         let wind_up_in_time = async {
             self.client.env.clock.sleep(parts.part_after()).await;

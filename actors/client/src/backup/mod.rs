@@ -20,6 +20,7 @@ mod job;
 mod journal;
 mod lease;
 pub(super) mod lock;
+mod online_copies;
 mod parts;
 mod policy_change;
 mod readiness;
@@ -97,6 +98,8 @@ struct LeaseChain {
     parts: PartTotals,
     /// The position at which the walk continues. Without one, it starts from the beginning.
     checkpoint: Option<BackupCheckpoint>,
+    /// The files of the current walk, with its online copies.
+    walked_files: Option<Arc<dyn Files>>,
     last_lease: Option<LeaseId>,
     stall_timer: StallTimer,
     restarts_for_damage: u32,
@@ -111,6 +114,8 @@ impl LeasedBackup<'_> {
         let mut chain = LeaseChain {
             parts: PartTotals::new(self.request.retry_policy.part_after, self.request.retry_policy.part_bytes),
             checkpoint: None,
+            // A dump may take longer than a lease lasts, so it comes first.
+            walked_files: Some(Box::pin(self.files_for_new_walk()).await?),
             last_lease: None,
             stall_timer: StallTimer::default(),
             restarts_for_damage: 0,
@@ -123,9 +128,13 @@ impl LeasedBackup<'_> {
             self.client.record_lease(lease.id).await;
             chain.last_lease = Some(lease.id);
 
+            let files = match &chain.walked_files {
+                Some(files) => files.clone(),
+                None => chain.walked_files.insert(Box::pin(self.files_for_new_walk()).await?).clone(),
+            };
             let transferred_before = self.progress.bytes_moved.get();
             let committed = tokio::select! {
-                committed = self.back_up_part(&lease, &chain.parts, &mut chain.checkpoint) => committed,
+                committed = self.back_up_part(&lease, files, &chain.parts, &mut chain.checkpoint) => committed,
                 () = self.cancel.cancelled() => Err(RepoError::cancelled()),
             };
             match committed {
@@ -231,6 +240,7 @@ impl LeasedBackup<'_> {
 
     fn restart_walk(&self, chain: &mut LeaseChain) {
         chain.checkpoint = None;
+        chain.walked_files = None;
         self.progress.restart_walk_counters();
         chain.parts.restart_walk();
     }
@@ -261,7 +271,7 @@ impl LeasedBackup<'_> {
             }
 
             // An estimate must not keep file system snapshots from being removed.
-            let files = if self.files.snapshot_time().is_some() { &env.files } else { &self.files };
+            let files = self.live_files();
             let blocking = &*env.blocking;
             let mut suspended =
                 repo::estimate_size(files.clone(), blocking, &request.sources, &request.rules, progress).await;

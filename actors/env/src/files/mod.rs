@@ -126,6 +126,23 @@ pub fn is_cloud_only(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<CloudOnlyError>())
 }
 
+/// The name under which a snapshot has the dump of a MariaDB or MySQL server, in its data directory.
+pub const DUMP_FILE: &str = "nuthatch-dump.sql";
+
+#[derive(Debug, thiserror::Error)]
+#[error("a dump replaces it")]
+struct ReplacedByDumpError;
+
+/// The error for examining an entry whose data a backup gets from [`DUMP_FILE`] instead.
+pub fn replaced_by_dump_error() -> io::Error {
+    io::Error::other(ReplacedByDumpError)
+}
+
+/// Whether an error was made by [`replaced_by_dump_error`].
+pub fn is_replaced_by_dump(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<ReplacedByDumpError>())
+}
+
 /// The attributes that a restore puts back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attributes {

@@ -2,7 +2,7 @@
 //!
 //! `scan` walks the `sources` under the exclusion `rules`, and compares them with the `parents`, which are the earlier
 //! snapshots that the backup builds on. The actors of `pipeline` encrypt and upload what it reads, and `assembly` makes
-//! packs and trees of it. `fs_snapshot` and `import` supply other files than the live ones.
+//! packs and trees of it. `fs_snapshot`, `online_copies` and `import` supply other files than the live ones.
 //!
 //! A part is the work of one lease, which may be committed as a partial snapshot. `resume` carries the walk and its
 //! open file to the next.
@@ -10,6 +10,7 @@
 mod assembly;
 mod fs_snapshot;
 mod import;
+mod online_copies;
 mod parents;
 mod pipeline;
 mod resume;
@@ -53,6 +54,7 @@ use self::{
 pub use self::{
     fs_snapshot::{FsSnapshotFiles, FsSnapshotPlan},
     import::{EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin},
+    online_copies::begin_online_copies,
     resume::{
         checkpoint::BackupCheckpoint,
         journal::{NoPackJournal, PackJournal, StoredPack},

@@ -189,6 +189,7 @@ fn merged_outcome_keeps_the_findings_of_either_part() {
         has_excluded: true,
         kept_paths: vec!["/kept".into()],
         torn_files: vec!["/torn".into()],
+        database_dumps: vec!["/dump".into()],
         skipped_data_dirs: vec!["/keys".into()],
         ..RestoreOutcome::default()
     };

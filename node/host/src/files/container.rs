@@ -36,7 +36,7 @@ pub fn is_in_own_image() -> bool {
 }
 
 /// The directory of the host's root, if this process is in a container that backs up its host.
-fn host_root() -> Option<PathBuf> {
+pub fn host_root() -> Option<PathBuf> {
     let named = std::env::var_os(HOST_ROOT_VARIABLE).filter(|root| !root.is_empty());
     named.map(PathBuf::from).or_else(|| is_in_own_image().then(|| DEFAULT_HOST_ROOT.into()))
 }

@@ -14,7 +14,7 @@ mod directory;
 #[cfg(target_os = "linux")]
 mod handle;
 #[cfg(target_os = "linux")]
-mod in_root;
+pub(crate) mod in_root;
 mod limitations;
 #[cfg(target_os = "linux")]
 mod linux;

@@ -3,6 +3,8 @@
 //! Invariant: a condition that cannot be determined never delays a backup.
 
 mod awake;
+#[cfg(target_os = "linux")]
+mod databases;
 #[cfg(all(test, target_os = "linux"))]
 mod macos;
 #[cfg(target_os = "linux")]
@@ -102,6 +104,11 @@ impl Host for ThisHost {
 
     fn remove_snapshots(&self, disk: &dyn Disk) -> Vec<String> {
         fs_snapshot::remove_all(disk)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn begin_online_copies(&self, scope: &::env::host::OnlineCopyScope<'_>) -> std::sync::Arc<dyn ::env::Files> {
+        databases::begin(scope, self.data_dir.as_deref())
     }
 
     #[cfg(target_os = "linux")]

@@ -183,6 +183,13 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
             safe_path(path)
         ));
     }
+    for path in &outcome.database_dumps {
+        notes.push(format!(
+            "Note: The tables of a MariaDB or MySQL server are in a dump. To get them back, start a new, empty server, \
+             and run `mariadb --max-allowed-packet=1G <{}`. For MySQL, the program is `mysql`.",
+            node_host::text::path_word(path)
+        ));
+    }
     for (path, from) in outcome.older_entries.listed.iter().take(OLDER_NOTED_MAX) {
         notes.push(format!(
             "Warning: {} is as it was on {}, because later backups could not read it.",

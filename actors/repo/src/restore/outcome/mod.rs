@@ -73,6 +73,8 @@ pub struct RestoreOutcome {
     pub older_entries: OlderEntries,
     /// The selected files that changed while the backup read them, by their paths in the snapshot.
     pub torn_files: Vec<PathBuf>,
+    /// The dumps that a backup has stored in place of the tables of MariaDB or MySQL, by their paths in the target.
+    pub database_dumps: Vec<PathBuf>,
     /// Paths that were skipped because a data directory in use is there.
     pub skipped_data_dirs: Vec<PathBuf>,
     /// Whether an exclusion has matched an entry, and no exception has.
@@ -172,6 +174,7 @@ impl RestoreOutcome {
         self.cloud_only.merge(other.cloud_only);
         self.older_entries.merge(other.older_entries);
         self.torn_files.extend(other.torn_files);
+        self.database_dumps.extend(other.database_dumps);
         self.owners_renumbered += other.owners_renumbered;
         self.owners_mistaken += other.owners_mistaken;
         self.has_restored_passwd |= other.has_restored_passwd;

@@ -39,6 +39,10 @@ pub struct ExpectedDisks {
     pub link_targets: Vec<PathBuf>,
     /// Present if the previous backup may have data that the default exclusions now cover.
     unexplained_loss: Option<UnexplainedLoss>,
+    /// Whether the previous backup has [`Coverage::ONLINE_COPIES`].
+    has_online_copies_mark: bool,
+    /// Whether the previous backup was made by a release that stored the live files of databases.
+    predates_online_copies: bool,
 }
 
 impl ExpectedDisks {
@@ -53,6 +57,8 @@ impl ExpectedDisks {
         let volume_paths = parent.manifest.volumes.iter().map(|path| PathBuf::from(paths::to_os_string(path)));
         let mount_points: BTreeSet<PathBuf> =
             volume_paths.filter(|path| mounted_digests.contains(&digest(keys, path))).collect();
+        self.has_online_copies_mark = mounted_digests.contains(&Coverage::ONLINE_COPIES);
+        self.predates_online_copies = correction::predates_online_copies(&parent.manifest.program);
         // A series without this mark may predate the present default exclusions.
         if !mounted_digests.contains(&Coverage::CORRECTED_DEFAULTS) {
             self.unexplained_loss = Some(UnexplainedLoss::new(&parent.manifest.stats, mount_points.clone()));
@@ -173,6 +179,12 @@ impl CoverageTracker {
         if rules.has_added_sources {
             self.coverage.mounted.truncate(limits::COVERAGE_MAX - 1);
             self.coverage.mounted.insert(0, digest(&self.keys, Path::new(ADDED_SOURCES)));
+        }
+
+        // Only the first backup after the upgrade can claim this, or malware could start a database to hide a loss.
+        if self.disks.has_online_copies_mark || self.disks.predates_online_copies && rules.has_online_copies {
+            self.coverage.mounted.truncate(limits::COVERAGE_MAX - 1);
+            self.coverage.mounted.insert(0, Coverage::ONLINE_COPIES);
         }
 
         // The mark tells retention that the default exclusions explain whatever the series has lost in size.

@@ -39,6 +39,11 @@ impl SourceScanner {
     pub(super) fn handle_stat_error(&mut self, path: &Path, name: Blob, parent_entries: &[Entry], error: &io::Error) {
         match error.kind() {
             io::ErrorKind::NotFound => self.handle_listed_but_not_found(path, name, parent_entries),
+            _ if env::files::is_replaced_by_dump(error) => {
+                self.report.count_excluded(1);
+                // `restore --delete` must also spare the databases that the server gets later.
+                self.stack.mark_omissions_unknown();
+            }
             // This error stands for an inaccessible mount of file system snapshots, which needs no backup.
             io::ErrorKind::CrossesDevices => self.report.count_excluded(1),
             io::ErrorKind::PermissionDenied if self.stack.is_mount_point(path) => {
