@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use protocol::{limits, replicated::TornPaths};
 use repo::{BackupRules, BackupRun, RunProgress};
 
 use crate::support::{World, files::Happening, noise};
@@ -45,8 +46,10 @@ async fn large_busy_file_is_read_once_and_its_restore_warns() {
     world.files.write("/src/quiet/note", "text");
     world.files.write_sparse("/src/database", 9 << 20, &[(0, noise(1, 100_000))]);
     let now = (world.context.clock.now().0 / 1000).cast_signed();
-    world.files.change("/src/database", |metadata| metadata.ctime.secs = now + 3600);
-    world.files.when_read("/src/database", u32::MAX, Happening::Touched);
+    // The file is never seen to pause, because its change time lies behind all rounds.
+    world.files.change("/src/database", |metadata| metadata.ctime.secs = now + 50);
+    let write = Happening::Runs(|files| files.change("/src/database", |metadata| metadata.mtime.secs += 1));
+    world.files.when_read("/src/database", u32::MAX, write);
     assert_eq!(world.backup(&["/src"]).await.problems.count, 1);
     assert_eq!(world.files.opens(), 2);
     let torn = world.restore(Some("/src"), "/all").await.unwrap().torn_files;
@@ -66,7 +69,7 @@ async fn change_during_the_scan_of_mappings_does_not_tear_a_file() {
 }
 
 /// Rules with these settings for the whole machine.
-fn machine_wide(rules: BackupRules) -> BackupRules {
+pub fn machine_wide(rules: BackupRules) -> BackupRules {
     BackupRules { path_rules: vec![("/".into(), rules)], ..BackupRules::default() }
 }
 
@@ -75,7 +78,7 @@ async fn allowed_inconsistency_is_not_reported_and_the_file_is_read_again() {
     let mut world = World::new();
     for path in ["/src/metrics/a", "/src/metrics/ledger", "/src/other"] {
         world.files.write(path, "text");
-        world.files.when_read(path, 3, Happening::Touched);
+        world.files.when_read(path, u32::MAX, Happening::Touched);
     }
     let allow_inconsistent = vec!["/src/metrics".into(), "!ledger".into()];
     let rules = machine_wide(BackupRules { allow_inconsistent, ..BackupRules::default() });
@@ -84,6 +87,44 @@ async fn allowed_inconsistency_is_not_reported_and_the_file_is_read_again() {
     assert_eq!(reported, ["/src/metrics/ledger", "/src/other"]);
     world.history.push(outcome);
     assert_eq!(world.backup(&["/src"]).await.stats.files_unchanged, 0);
+}
+
+/// Backs up `/src`, and returns the number of torn files and the torn paths of the commit.
+async fn back_up_torn(world: &mut World) -> (u64, TornPaths) {
+    let outcome = world.try_backup(world.job(&["/src"])).await.unwrap();
+    world.history.push(outcome.clone());
+    let commit = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap().commit;
+    (outcome.problems.torn.count, commit.torn_paths())
+}
+
+#[tokio::test]
+async fn commit_names_a_torn_file_until_it_is_read_consistently() {
+    let mut world = World::new();
+    // These fill the list of problems before the walk reaches the torn file.
+    for number in 0..limits::PROBLEMS_NAMED_MAX {
+        let path = format!("/src/denied/{number}");
+        world.files.write(&path, "text");
+        world.files.deny(&path);
+    }
+    world.files.write("/src/image", "text");
+    world.files.when_read("/src/image", 3, Happening::Touched);
+    let (count, paths) = back_up_torn(&mut world).await;
+    assert_eq!(count, 1);
+    assert!(matches!(&paths, TornPaths::Listed(digests) if digests.len() == 1), "{paths:?}");
+
+    assert_eq!(back_up_torn(&mut world).await, (0, TornPaths::default()));
+}
+
+#[tokio::test]
+async fn torn_file_that_becomes_unreadable_stays_torn() {
+    let mut world = World::new();
+    world.files.write("/src/image", "text");
+    world.files.when_read("/src/image", 3, Happening::Touched);
+    let (_, paths) = back_up_torn(&mut world).await;
+    assert!(!paths.is_empty());
+
+    world.files.deny("/src/image");
+    assert_eq!(back_up_torn(&mut world).await, (0, paths));
 }
 
 #[tokio::test]
