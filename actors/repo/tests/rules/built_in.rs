@@ -6,7 +6,7 @@ use protocol::{
     names::{ObjectName, ObjectPrefix},
     replicated::Coverage,
 };
-use repo::{BackupRules, DefaultExclusions};
+use repo::{BackupRules, BackupRun, DefaultExclusions};
 
 use super::{backup, set, stored};
 use crate::support::{World, author, noise};
@@ -113,6 +113,24 @@ async fn a_backup_is_marked_only_if_built_in_exclusions_explain_what_it_lacks() 
         assert_eq!(is_marked(&world).await, expected, "{is_default} {deleted:?}");
         backup(&mut world, &["/src"], rules).await;
         assert!(is_marked(&world).await, "{is_default} {deleted:?}");
+    }
+}
+
+#[tokio::test]
+async fn online_copies_explain_a_loss_only_right_after_the_upgrade() {
+    for (program, has_online_copies, expected) in
+        [("nuthatch/0.8.0", true, true), ("nuthatch/0.8.0", false, false), ("nuthatch/0.10.0", true, false)]
+    {
+        let mut world = World::new();
+        world.files.write("/src/file", "x");
+        let first = world.try_backup(BackupRun { program: program.into(), ..world.job(&["/src"]) }).await.unwrap();
+        world.history.push(first);
+        // A later backup repeats the mark, so that older orchestrators do not miss a disk.
+        for rules in [BackupRules { has_online_copies, ..BackupRules::default() }, BackupRules::default()] {
+            let commit = backup(&mut world, &["/src"], rules).await.commit_facts.object;
+            let coverage = repo::load_snapshot(&world.context, commit).await.unwrap().commit.coverage();
+            assert_eq!(coverage.mounted.contains(&Coverage::ONLINE_COPIES), expected, "{program}");
+        }
     }
 }
 

@@ -134,7 +134,7 @@ fn units_that_back_up_hide_no_files_or_attributes() {
         {
             assert!(matches!(value(&unit, key), None | Some("no" | "read-only")), "{name}: {key}");
         }
-        for needed in ["CAP_DAC_READ_SEARCH", "CAP_SYS_ADMIN", "CAP_SYS_PTRACE"] {
+        for needed in ["CAP_DAC_READ_SEARCH", "CAP_SYS_ADMIN", "CAP_SYS_PTRACE", "CAP_SETUID", "CAP_SETGID"] {
             assert!(value(&unit, "CapabilityBoundingSet").is_none_or(|set| set.contains(needed)), "{name}: {needed}");
         }
     }
