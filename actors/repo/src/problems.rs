@@ -35,6 +35,8 @@ impl TornProblems {
 }
 
 impl FileProblems {
+    /// The first words of the reason for a running database without a consistent copy. The cause and the remedy follow.
+    pub const NO_ONLINE_COPY: &str = "it changed while it was read, and ";
     /// The reason of a database in use whose journal the backup leaves out. It starts as [`PathProblem::is_torn`] requires.
     pub const MISSING_JOURNAL: &str =
         "it changed while it was in use, and this backup leaves out its journal; back up both";

@@ -425,7 +425,10 @@ impl WriterState {
         }
 
         let (excluded, excluded_files) = if complete {
-            Box::pin(self.predecessor.measure_newly_excluded(&self.context, &self.run)).await?
+            let (excluded, mut total) =
+                Box::pin(self.predecessor.measure_newly_excluded(&self.context, &self.run)).await?;
+            self.predecessor.add_replaced_by_online_copies(&mut total, &stats);
+            (excluded, total)
         } else {
             Default::default()
         };

@@ -212,7 +212,7 @@ impl OnlineCopy {
 
 /// The reason of a problem, with the first words that mark its files as inconsistent.
 fn torn_reason(cause: &str) -> String {
-    format!("it changed while it was read, and {cause}")
+    format!("{}{cause}", repo::FileProblems::NO_ONLINE_COPY)
 }
 
 /// The size of a server's files, and a digest that changes with any of them.

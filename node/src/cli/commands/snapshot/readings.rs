@@ -99,10 +99,12 @@ pub fn not_stored_phrases(NotStoredCounts { cloud_only, with_streams, .. }: NotS
 
 /// Prints the remedy if a backup has stored files while they changed.
 pub fn note_torn_files(outcome: &BackupOutcome, output: CommandOutput) {
-    // A file system snapshot does not help a database without its journal. Its reason has the remedy.
-    let lacks_journal =
-        |reason: &str| [FileProblems::MISSING_JOURNAL, FileProblems::OPEN_TRANSACTION].contains(&reason);
-    if outcome.problems.listed.iter().any(|problem| problem.is_torn() && !lacks_journal(&problem.reason)) {
+    // The reason for a database has its own remedy.
+    let has_remedy = |reason: &str| {
+        [FileProblems::MISSING_JOURNAL, FileProblems::OPEN_TRANSACTION].contains(&reason)
+            || reason.starts_with(FileProblems::NO_ONLINE_COPY)
+    };
+    if outcome.problems.listed.iter().any(|problem| problem.is_torn() && !has_remedy(&problem.reason)) {
         let remedy = match outcome.read_methods.is_empty() {
             _ if cfg!(target_os = "macos") => "Close the program that writes it",
             false if cfg!(windows) => "Back it up from a shadow copy, as an administrator",

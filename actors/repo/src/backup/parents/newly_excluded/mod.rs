@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use protocol::{
     format::{
-        manifest::ExcludedFiles,
+        manifest::{BackupStats, ExcludedFiles},
         tree::{Directory, Entry, EntryContent, Names},
     },
     limits,
@@ -23,7 +23,11 @@ use self::{
     rules::{ChangedRules, DirectoryRules},
 };
 use crate::{
-    backup::{BackupRun, rules::BackupRules, scan::coverage_digest},
+    backup::{
+        BackupRun,
+        rules::BackupRules,
+        scan::{coverage_digest, predates_online_copies},
+    },
     context::RepoContext,
     error::{RepoError, RepoErrorKind},
     index::IndexSegments,
@@ -38,6 +42,8 @@ pub struct LastCompleteSnapshot {
     excluded_files: ExcludedFiles,
     /// The snapshot and the revision of the policy, if the exclusions have changed since.
     exclusions_changed_since: Option<(Box<Snapshot>, u64)>,
+    /// Its totals, if it has the live files of databases that this backup is the first to copy online.
+    before_online_copies: Option<BackupStats>,
 }
 
 impl LastCompleteSnapshot {
@@ -45,11 +51,23 @@ impl LastCompleteSnapshot {
         let Some(snapshot) = snapshot else { return Self::default() };
         let excluded_files = snapshot.manifest.excluded_files();
         let torn_paths = snapshot.commit.torn_paths();
+        let has_live_databases = rules.has_online_copies && predates_online_copies(&snapshot.manifest.program);
+        let before_online_copies = has_live_databases.then_some(snapshot.manifest.stats);
         let changed = match rules.policy_revision {
             Some(revision) if !rules.match_manifest(&snapshot.manifest) => Some((snapshot, revision)),
             _ => None,
         };
-        Self { torn_paths, excluded_files, exclusions_changed_since: changed }
+        Self { torn_paths, excluded_files, exclusions_changed_since: changed, before_online_copies }
+    }
+
+    /// Adds what the first online copies have replaced to a running total of excluded files. Otherwise a restore would
+    /// warn of a loss, and recommend the snapshot with the inconsistent files.
+    pub fn add_replaced_by_online_copies(&self, total: &mut ExcludedFiles, stats: &BackupStats) {
+        if let Some(before) = &self.before_online_copies {
+            let unchanged_bytes = stats.bytes_source.saturating_sub(stats.bytes_read);
+            total.files = total.files.saturating_add(before.files.saturating_sub(stats.files_unchanged));
+            total.bytes = total.bytes.saturating_add(before.bytes_source.saturating_sub(unchanged_bytes));
+        }
     }
 
     /// Measures the part of the last complete snapshot that a changed policy now excludes, so that retention does not

@@ -19,7 +19,7 @@ use crate::progress::RunProgress;
 const DEPTH_MAX: usize = 64;
 
 /// Whether a manifest's program is a release before 0.9.0.
-pub(super) fn predates_online_copies(program: &str) -> bool {
+pub fn predates_online_copies(program: &str) -> bool {
     let minor_version =
         program.strip_prefix("nuthatch/0.").and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
     minor_version.is_some_and(|minor| minor < 9)

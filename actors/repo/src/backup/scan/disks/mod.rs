@@ -15,6 +15,7 @@ use protocol::{
 };
 use tokio_util::sync::CancellationToken;
 
+pub use self::correction::predates_online_copies;
 use self::{correction::UnexplainedLoss, volumes::VolumeTable};
 use super::{exclusions::WalkRules, output::report::WalkReport};
 use crate::{backup::rules::BackupRules, keys::RepoKeys, paths, view::snapshot::Snapshot};
@@ -58,7 +59,7 @@ impl ExpectedDisks {
         let mount_points: BTreeSet<PathBuf> =
             volume_paths.filter(|path| mounted_digests.contains(&digest(keys, path))).collect();
         self.has_online_copies_mark = mounted_digests.contains(&Coverage::ONLINE_COPIES);
-        self.predates_online_copies = correction::predates_online_copies(&parent.manifest.program);
+        self.predates_online_copies = predates_online_copies(&parent.manifest.program);
         // A series without this mark may predate the present default exclusions.
         if !mounted_digests.contains(&Coverage::CORRECTED_DEFAULTS) {
             self.unexplained_loss = Some(UnexplainedLoss::new(&parent.manifest.stats, mount_points.clone()));
