@@ -108,6 +108,7 @@ async fn failed_part_is_repeated_only_after_a_lost_lease_or_a_bounded_number_of_
         let mut chain = LeaseChain {
             parts: PartTotals::new(Duration::MAX, u64::MAX),
             checkpoint: None,
+            walked_files: None,
             last_lease: None,
             stall_timer: StallTimer::default(),
             restarts_for_damage,
