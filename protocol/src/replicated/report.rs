@@ -1,10 +1,11 @@
 //! Client reports about their runs.
 //!
 //! Invariant: reports hold only codes and counts. File names stay on the client, or are encrypted to an order's author.
+//! The one exception is the mount point or top-level folder in `WaitingDisks`.
 
 use serde::{Deserialize, Serialize};
 
-use super::{JobReport, PassedCheck, PolicyLoss, RunRecord, TornFiles};
+use super::{JobReport, PassedCheck, PolicyLoss, RunRecord, TornFiles, WaitingDisks};
 use crate::{
     codec::extensions::{Extensible, Extensions},
     crypto::encryption::EncryptedBox,
@@ -88,6 +89,9 @@ pub struct ClientReport {
     /// The reason why it would refuse an order to restore, or `Some(None)` if it would carry one out.
     #[tag(90)]
     pub restore_order_refusal: Option<Option<Cause>>,
+    /// The new disks and folders that do not fit its storage.
+    #[tag(110)]
+    pub waiting_disks: Option<WaitingDisks>,
     /// The other extensions.
     pub more: Extensions,
 }

@@ -191,6 +191,10 @@ pub struct ClientStatus {
     /// Whether a copy has returned unlisted backups that may be newer than its snapshots.
     #[tag(92)]
     pub has_returned_backups: bool,
+    /// The bytes that it can still store before its storage is full or a quota is reached. Only a client's own status has
+    /// them, and only if a limit is known.
+    #[tag(110)]
+    pub allowance: Option<u64>,
     /// The other extensions.
     pub more: Extensions,
 }
@@ -214,6 +218,7 @@ impl ClientStatus {
             shares: Vec::new(),
             escrow_algorithms: Vec::new(),
             has_returned_backups: false,
+            allowance: None,
             more: Extensions::default(),
         }
     }

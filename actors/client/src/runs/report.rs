@@ -10,7 +10,12 @@ use protocol::{
 };
 
 use super::{JobLog, RunLog, check_log, cloud_only, history, load_upgrades, lost_policy, torn_files, user_pause};
-use crate::{Client, policy::SignedPolicy, self_test, state};
+use crate::{
+    Client,
+    policy::SignedPolicy,
+    self_test,
+    state::{self, formats::FoundSources},
+};
 
 /// Builds the status report for the orchestrators from the run log and the current policy.
 pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> ClientReport {
@@ -42,6 +47,7 @@ pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> Clien
         is_ahead_of_server: last_policy.is_ahead_of_server,
         policy_loss: last_policy.loss(),
         restore_order_refusal: Some(restore_order_refusal(env)),
+        waiting_disks: FoundSources::load(env).undecided(followed.map(|current| &current.layers)),
         ..ClientReport::default()
     };
     let report = report

@@ -5,18 +5,20 @@ use std::collections::BTreeMap;
 use protocol::{
     ids::{ClientId, RepositoryId},
     record::Storage,
-    replicated::{Cause, HealthIssue},
+    replicated::{Cause, Enrollment, HealthIssue},
     wire::{RunningBackup, StorageCopies},
 };
 
-use super::{MachineFacts, table::describe_kind};
-use crate::problem::machines;
+use super::{HealthJudge, MachineFacts, table::describe_kind};
+use crate::{Ledger, RecordSet, policy::SelectedPolicies, problem::machines};
 
 /// An orchestrator's recent observations.
 #[derive(Debug, Default)]
 pub struct HealthObservations {
     /// The storages whose state is known.
     pub storages: BTreeMap<RepositoryId, StorageAvailability>,
+    /// The free space of the storages that report it.
+    pub free_bytes: BTreeMap<RepositoryId, u64>,
     /// The progress that clients have reported.
     pub running_backups: BTreeMap<ClientId, RunningBackup>,
     /// The storages that have copies.
@@ -37,6 +39,23 @@ pub enum StorageAvailability {
 /// Whether a client's issue only repeats an issue of its storage, which has one alert for all clients.
 pub fn is_storage_issue(issue: &HealthIssue) -> bool {
     describe_kind(issue.kind.clone()).is_of_storage
+}
+
+impl HealthJudge {
+    /// The bytes that a client can still store before its storage is full or a quota is reached. `None` if nothing is
+    /// known to limit them.
+    pub fn allowance(&self, records: &RecordSet, ledger: &Ledger, enrollment: &Enrollment) -> Option<u64> {
+        let selection = SelectedPolicies::of(records, enrollment).ok()?;
+        let storage = selection.storage(records).ok()?;
+        let values = selection.layers().resolve().values();
+        let limits = [
+            self.observed.free_bytes.get(&storage.repository).copied(),
+            storage.capacity().map(|limit| limit.saturating_sub(ledger.stored_bytes(&storage.repository))),
+            values.quota.map(|limit| limit.saturating_sub(ledger.bytes_of_client(&enrollment.client))),
+            values.domain_quota.map(|limit| limit.saturating_sub(ledger.bytes_of_domain(&enrollment.domain))),
+        ];
+        limits.into_iter().flatten().min()
+    }
 }
 
 impl MachineFacts<'_> {

@@ -8,6 +8,7 @@
 mod access;
 mod attribute_failure;
 mod limitation;
+mod mount;
 mod names;
 
 use std::{any::Any, collections::BTreeSet, io, ops::Range, sync::Arc};
@@ -32,6 +33,7 @@ pub use self::{
     access::{access_list, is_access_list, named_acl_entries, narrow_groups},
     attribute_failure::{AttributeFailure, AttributeKind, PartialXattrs},
     limitation::{Limitation, UnsupportedMetadata},
+    mount::{Mount, MountKind},
     names::{Name, Names},
 };
 
@@ -124,6 +126,23 @@ pub fn cloud_only_error() -> io::Error {
 /// Whether an error was made by [`cloud_only_error`].
 pub fn is_cloud_only(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<CloudOnlyError>())
+}
+
+/// The name under which a snapshot has the dump of a MariaDB or MySQL server, in its data directory.
+pub const DUMP_FILE: &str = "nuthatch-dump.sql";
+
+#[derive(Debug, thiserror::Error)]
+#[error("a dump replaces it")]
+struct ReplacedByDumpError;
+
+/// The error for examining an entry whose data a backup gets from [`DUMP_FILE`] instead.
+pub fn replaced_by_dump_error() -> io::Error {
+    io::Error::other(ReplacedByDumpError)
+}
+
+/// Whether an error was made by [`replaced_by_dump_error`].
+pub fn is_replaced_by_dump(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<ReplacedByDumpError>())
 }
 
 /// The attributes that a restore puts back.
@@ -379,6 +398,12 @@ pub trait Files: Send + Sync {
     /// The inode numbers, without devices, of files that visible processes have memory-mapped for writing. `None` if
     /// there are too many to examine, or if the processes that use these files are hidden.
     fn mapped(&self) -> Option<BTreeSet<u64>>;
+
+    /// The mounts, oldest first, found without an access to any of them. `None` if these files are not those of a whole
+    /// machine.
+    fn mounts(&self) -> Option<Vec<Mount>> {
+        None
+    }
 
     /// Opens the block device at a path that somebody named, following links. It appears as a regular file with the
     /// size of the device. Anything else is refused.

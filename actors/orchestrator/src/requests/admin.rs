@@ -124,6 +124,7 @@ pub async fn list_clients(
         }
         status.kept_checks = Some(ledger.passed_checks(&enrollment.client));
         status.has_returned_backups = calling_machine.is_some() && has_returned_backups(&records, &ledger, &status);
+        status.allowance = calling_machine.and_then(|_| judge.allowance(&records, &ledger, enrollment));
         status
     };
     let only_visible_client = calling_machine.or(caller.owned_client());

@@ -15,7 +15,10 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use ::env::{Files, files::Directory};
+use ::env::{
+    Files,
+    files::{Directory, Mount},
+};
 use rustix::fs::{Mode, OFlags};
 
 use super::{HostFiles, directory::HostDirectory, in_root};
@@ -36,7 +39,7 @@ pub fn is_in_own_image() -> bool {
 }
 
 /// The directory of the host's root, if this process is in a container that backs up its host.
-fn host_root() -> Option<PathBuf> {
+pub fn host_root() -> Option<PathBuf> {
     let named = std::env::var_os(HOST_ROOT_VARIABLE).filter(|root| !root.is_empty());
     named.map(PathBuf::from).or_else(|| is_in_own_image().then(|| DEFAULT_HOST_ROOT.into()))
 }
@@ -137,6 +140,10 @@ impl Files for ContainerHostFiles {
         }
         let opened = self.open_in_root(path, OFlags::DIRECTORY)?;
         Ok(Arc::new(HostDirectory::without_parent((opened, false), self.container_files.descriptors.clone())))
+    }
+
+    fn mounts(&self) -> Option<Vec<Mount>> {
+        Some(mount_table::media::of_machine(&self.root))
     }
 
     fn may_set_owner(&self) -> bool {

@@ -13,6 +13,8 @@ use std::{
 use crate::support::fleet::{Fleet, put};
 
 const MESSAGES: usize = 400;
+/// The messages that are renamed between two pauses.
+const BURST: usize = 50;
 
 /// Backs up `source` repeatedly while `write` runs in a loop. `judge` gets the restore of each complete backup, and the
 /// number of writes that had ended before it began.
@@ -65,17 +67,20 @@ fn create_maildir(maildir: &Path) {
     }
 }
 
-/// Delivers a message and reads it, and marks or archives an old one. A mail program pauses between such bursts.
+/// Delivers a message, marks and archives old ones in a burst, and then pauses as a mail program does.
 fn use_maildir(maildir: &Path, step: usize) {
     let rename = |from: String, to: String| fs::rename(maildir.join(from), maildir.join(to)).unwrap();
     let new = MESSAGES + step;
     put(&maildir.join(format!("tmp/{new}.host")), &format!("message {new}"));
     rename(format!("tmp/{new}.host"), format!("new/{new}.host"));
-    thread::sleep(Duration::from_millis(1));
+    for change in step * BURST..(step + 1) * BURST {
+        let names = ["cur/N.host:2,", "cur/N.host:2,S", ".Archive/cur/N.host:2,S"];
+        let name = |turn: usize| names[turn % names.len()].replace('N', &(change % MESSAGES).to_string());
+        rename(name(change / MESSAGES), name(change / MESSAGES + 1));
+        thread::sleep(Duration::from_millis(2));
+    }
     rename(format!("new/{new}.host"), format!("cur/{new}.host:2,"));
-    let folder = if step.is_multiple_of(2) { "cur" } else { ".Archive/cur" };
-    rename(format!("cur/{step}.host:2,"), format!("{folder}/{step}.host:2,S"));
-    thread::sleep(Duration::from_millis(if step.is_multiple_of(10) { 300 } else { 2 }));
+    thread::sleep(Duration::from_millis(300));
 }
 
 fn judge_maildir(maildir: &Path, writes_before: usize) {
