@@ -7,7 +7,7 @@
 //! `docs/design/decisions.md` names the module that answers each question. No module imports one on a later floor:
 //!
 //! ```text
-//! advice, schedule, series, run_history, voting ◀── ledger ◀── records ◀── access, network, policy
+//! advice, overlap, schedule, series, run_history, voting ◀── ledger ◀── records ◀── access, network, policy
 //! ◀── orders, quota, retention, upgrade ◀── snapshots ◀── checks, copies ◀── damage, prune ◀── problem
 //! ◀── health, locks ◀── alerts ◀── cluster_health ◀── report
 //! ```
@@ -30,6 +30,7 @@ pub mod locks;
 pub mod network;
 pub mod next_run;
 pub mod orders;
+pub mod overlap;
 pub mod pace;
 pub mod policy;
 pub mod problem;

@@ -28,6 +28,8 @@ pub struct PeerConnection {
     connection: Connection,
     key: PublicKey,
     address: Arc<str>,
+    /// The program and version that it has named in its `Welcome`. It is empty before that.
+    pub(crate) agent: Arc<str>,
 }
 
 impl PeerConnection {
@@ -35,7 +37,7 @@ impl PeerConnection {
     pub(super) fn of(connection: Connection, address: &str) -> Result<Self, Failure> {
         let key = tls::peer_key(&connection)
             .ok_or_else(|| Failure::denied("the peer presented no certificate with an Ed25519 key"))?;
-        Ok(Self { connection, key, address: address.into() })
+        Ok(Self { connection, key, address: address.into(), agent: Arc::default() })
     }
 
     /// The key that it has proved to hold.

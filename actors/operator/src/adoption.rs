@@ -141,6 +141,7 @@ pub(super) async fn verify_candidate(
             candidate.code
         )));
     }
+    control::overlap::check_orchestrator(&welcome.agent, peer.address()).inspect_err(|_| peer.close())?;
     let open_if_ours = |keyset| {
         Record::verify(keyset, &ClusterId::of_root(root)).ok().filter(|record| record.keyset_trusted_by(root).is_some())
     };

@@ -10,7 +10,7 @@ use actors_net::{
     metrics::{CallRecorder, MetricsRegistry},
     shared::SingleWriter,
 };
-use control::CallerRole;
+use control::{CallerRole, overlap};
 use protocol::{
     crypto::adoption::{AdoptionCode, AdoptionSide},
     failure::Failure,
@@ -220,7 +220,10 @@ impl GateState {
 impl CallService for RequestGate {
     async fn answer(&self, incoming: IncomingCall) -> Answer {
         match &incoming.request {
-            Request::Hello(_) => self.welcome(&incoming).map(Reply::Welcome),
+            Request::Hello(hello) => {
+                overlap::check_caller(&hello.agent)?;
+                self.welcome(&incoming).map(Reply::Welcome)
+            }
             Request::GetVersions(_) => Ok(Reply::Versions(self.supported_versions())),
             Request::GetReferral(_) => Ok(Reply::Referred(None)),
             Request::Adopt(adopt) => self.adopt(&incoming, adopt.clone()).await.map(Reply::Adopted),

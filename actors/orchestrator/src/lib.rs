@@ -25,6 +25,7 @@
 //!   `control::health` judges. Results that take a pass over a client's records are cached until the client changes.
 //! - `rollback` compares the ledger of a cluster's only orchestrator with its storages after each start. Once it finds
 //!   a rollback, `requests/rolled_back` refuses calls, and the tasks that trust the ledger stop.
+//! - `requests/barrier` holds back backups and changes while the cluster version is too low, as in a new cluster.
 //! - `tasks/turns` lets attestation and retention serve many clients at once, and `reads` is their shared cache of
 //!   recent reads. The cache is not in `context`, so no other check can reach it.
 //! - `tasks/leadership` hands over the leadership, `tasks/events` writes the event log, `delivery` sends alerts, and

@@ -39,6 +39,8 @@ use crate::{
 
 /// The level at which a log begins.
 pub const FIRST: u8 = 1;
+/// The oldest level at which a cluster takes backups and changes. A log at a lower one is only replayed and raised.
+pub const OLDEST_SERVED: u8 = 12;
 /// The level from which the ledger knows of its backups.
 pub const BACKUPS_NOTED: u8 = 2;
 /// The level from which client, domain and root keys can be replaced.

@@ -1,6 +1,6 @@
 //! Health checks of the Raft group: membership, replication and the cluster version.
 
-use protocol::{ids::NodeId, wire::NodeStatus};
+use protocol::{ids::NodeId, replicated::cluster_version::OLDEST_SERVED, wire::NodeStatus};
 
 use super::{ClusterIssues, ClusterView, IssueFormatters, OrchestratorAnswers};
 use crate::problem::cluster;
@@ -56,7 +56,13 @@ pub(super) fn check_cluster_version(view: &ClusterView<'_>, answers: &Orchestrat
             Err(_) => obstacles.push(format!("{} does not answer", node.name)),
         }
     }
-    if is_upgrading && !obstacles.is_empty() {
-        issues.add(cluster::version_held_back(active, next, &obstacles.join(", ")));
+    if !is_upgrading || obstacles.is_empty() {
+        return;
+    }
+    let obstacles = obstacles.join(", ");
+    if active < OLDEST_SERVED {
+        issues.add(cluster::version_blocks_backups(&obstacles));
+    } else {
+        issues.add(cluster::version_held_back(active, next, &obstacles));
     }
 }

@@ -279,10 +279,12 @@ fn orchestrator_that_blocks_an_upgrade_is_named() {
         "nothing waits for the silent one"
     );
     warns(
-        &Versions::at(1).all_supporting(2).with_outdated("o2", 1).issues(),
-        &["stays at 1", "support version 2", "o2 is not up to date"],
+        &Versions::at(12).all_supporting(13).with_outdated("o2", 12).issues(),
+        &["stays at 12", "support version 13", "o2 is not up to date"],
     );
-    warns(&Versions::at(1).all_supporting(2).with_offline("o3").issues(), &["stays at 1", "o3 does not answer"]);
+    warns(&Versions::at(12).all_supporting(13).with_offline("o3").issues(), &["stays at 12", "o3 does not answer"]);
+    let blocked = problems(&Versions::at(11).all_supporting(13).with_offline("o3").issues()).concat();
+    assert!(blocked.contains("Backups are blocked") && blocked.contains("o3 does not answer"), "{blocked}");
     warns(
         &Versions::at(2).with_outdated("o3", 1).issues(),
         &["o3 cannot take part", "version is 2", "supports 1 to 1", "Upgrade"],

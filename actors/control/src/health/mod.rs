@@ -47,6 +47,7 @@ use crate::{
     advice::client_word,
     damage::Rescue,
     ledger::{RestorableSummary, StoredReport},
+    overlap,
     policy::{self, PolicyLayers, SelectedPolicies},
     problem::{backups::IdleReason, machines},
 };
@@ -305,9 +306,17 @@ impl MachineFacts<'_> {
         Some(machines::damaged(&self.command_argument(), self.restorable.has_newer_incomplete, &rescue))
     }
 
-    /// The issue of a client that is older than the policy's minimum version, or else than the version that it wants.
+    /// The issue of a client that the orchestrators refuse, that is older than the policy's minimum version, or else
+    /// than the version that it wants.
     fn outdated_issue(&self) -> Option<HealthIssue> {
         let agent = self.report.map(|report| report.agent.as_str());
+        // A backup of named paths sends no report, but shows that the program may have been replaced.
+        if let Some(version) = agent.and_then(overlap::refused_version)
+            && self.totals.last_commit_at <= self.reported_at
+        {
+            return Some(machines::refused_program(&version));
+        }
+
         let values = &self.policy.values;
         let is_older = |than: &&semver::Version| policy::is_older(agent, than);
         let least = values.least_version.as_ref().filter(is_older);

@@ -45,6 +45,8 @@ pub struct ClientTotals {
     pub snapshots: u64,
     /// The bytes that count against its quota.
     pub bytes: u64,
+    /// The time of its newest complete backup.
+    pub(super) last_commit_at: Option<UnixMillis>,
     /// The time of its last snapshot by policy, if several complete ones followed it.
     pub(super) overtaken_backup_at: Option<UnixMillis>,
     /// The times at which its owner forgot the snapshots that are not purged yet.
@@ -117,6 +119,9 @@ impl ClientSummaries {
                 snapshots: ledger.snapshots_count(client) as u64,
                 bytes: ledger.bytes_of_client(client),
                 overtaken_backup_at: overtaken_backup_at(ledger, client),
+                last_commit_at: ledger
+                    .newest_complete_backup(client)
+                    .map(|snapshot| ledger.corrected_time(snapshot.at)),
                 forgotten_by_owner: by_owner.map(|forgotten| forgotten.at).collect(),
             })
         })

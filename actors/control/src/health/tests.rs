@@ -229,6 +229,16 @@ fn versions_that_are_too_old_or_not_wanted_are_named() {
 }
 
 #[test]
+fn a_refused_program_is_named_until_the_machine_backs_up_again() {
+    let mut world = World::new(&[]);
+    let report = Box::new(ClientReport { agent: "nuthatch/0.7.0".into(), ..ClientReport::default() });
+    apply(&mut world.ledger, HOUR, Command::RecordRuns { client: client(0), report }).unwrap();
+    assert_eq!(world.kinds(1), "outdated");
+    world.back_up(2, COMPLETE);
+    assert_eq!(world.kinds(2), "");
+}
+
+#[test]
 fn a_dump_that_fails_each_night_is_not_made_good_by_snapshots_of_something_else() {
     let mut world = World::new(&[]);
     for (hour, severity) in [(1, Severity::Warning), (25, Severity::Warning), (49, Severity::Critical)] {

@@ -42,6 +42,10 @@ impl Ledger {
         self.versioned.cluster_version
     }
 
+    /// Whether the cluster version allows backups and changes.
+    pub fn is_served(&self) -> bool {
+        self.cluster_version() >= cluster_version::OLDEST_SERVED
+    }
     /// The last backup of this ledger, as far as it was noted: from version 2 on.
     pub fn last_ledger_backup(&self) -> Option<&LedgerBackup> {
         self.versioned.last_backup.as_ref()

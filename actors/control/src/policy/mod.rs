@@ -56,6 +56,7 @@ pub use self::{
     systems::{shown_value, windows_pattern},
     values::{BandwidthLimit, BatteryThreshold, FileErrors, FsSnapshot, OverdueRule, action, percent},
 };
+pub use crate::overlap::version_of;
 use crate::{
     InsertOutcome, RecordSet,
     schedule::{Schedule, Timetable},
@@ -358,11 +359,6 @@ pub fn check_version_for(storage: &protocol::record::Storage, agent: Option<&str
         )));
     }
     Ok(())
-}
-
-/// Parses the version from an agent string such as `nuthatch/1.2.0`.
-pub fn version_of(agent: &str) -> Option<semver::Version> {
-    agent.strip_prefix("nuthatch/")?.parse().ok()
 }
 
 /// The field of this name.

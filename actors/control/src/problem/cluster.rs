@@ -1,6 +1,6 @@
 //! The problems of the orchestrators and of the ledger. Times, sizes and counts arrive in the reader's format.
 
-use protocol::replicated::{HealthIssue, IssueKind};
+use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
 use super::ProblemText;
 use crate::advice::{self, Cure, sentences};
@@ -167,6 +167,15 @@ pub fn version_held_back(active: u8, next: u8, obstacles: &str) -> HealthIssue {
     ))
     .step("Upgrade or start them to enable the new features.")
     .into_issue(IssueKind::Versions)
+}
+
+/// The cluster version is too low for backups, and cannot rise.
+pub fn version_blocks_backups(obstacles: &str) -> HealthIssue {
+    ProblemText::new("Backups are blocked until all orchestrators have run this release together.")
+        .cause(format!("Restores still work, but {obstacles}."))
+        .step("Upgrade or start them.")
+        .otherwise("If one is lost, remove it with `nuthatch orchestrator remove NAME`.")
+        .into_issue_as(IssueKind::Versions, Severity::Critical)
 }
 
 /// `offset` is a phrase such as `2 minutes ahead of`.

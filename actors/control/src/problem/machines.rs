@@ -10,6 +10,7 @@ use super::{ProblemText, backups::IdleReason, causes::describe_cause};
 use crate::{
     advice::{Cure, free_space_advice},
     damage::Rescue,
+    overlap::PREVIOUS_RELEASE,
     policy::shown_value,
     quota::ExceededQuota,
     retention::KeepReason,
@@ -329,6 +330,13 @@ pub fn outdated(agent: Option<&str>, version: &semver::Version, is_required: boo
         (IssueKind::Behind, format!("recommends {version} or later"))
     };
     ProblemText::new(format!("The client {has}; the policy {demand}.")).step(UPGRADE_ADVICE).into_issue(kind)
+}
+
+/// The machine's last report came from a program that the orchestrators refuse.
+pub fn refused_program(version: &semver::Version) -> HealthIssue {
+    ProblemText::new(format!("The client runs nuthatch {version}; the cluster needs {PREVIOUS_RELEASE} or later."))
+        .step("Upgrade nuthatch on the machine by hand, and restart its agent.")
+        .into_issue(IssueKind::Outdated)
 }
 
 pub fn upgrade_failed(client: &str, version: &str, cause: Cause) -> HealthIssue {

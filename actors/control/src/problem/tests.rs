@@ -153,6 +153,7 @@ fn of_machines() -> Vec<HealthIssue> {
         machines::paused(PC, AT),
         machines::silenced(PC, AT, "holiday"),
         machines::outdated(Some("nuthatch/0.5.0"), &version, true),
+        machines::refused_program(&version),
         machines::outdated(None, &version, false),
         machines::upgrade_failed(PC, "0.6.0", Cause::NOT_SIGNED),
     ]
@@ -267,6 +268,7 @@ fn of_cluster() -> Vec<HealthIssue> {
         cluster::lagging("two", "900 changes"),
         cluster::different_programs("nuthatch/0.5.0", "nuthatch/0.6.0", "two"),
         cluster::too_old("two", 10, 1, 9),
+        cluster::version_blocks_backups("two does not answer"),
         cluster::version_held_back(9, 10, "two is not up to date"),
         cluster::wrong_clock("two", "20 minutes ahead of", true),
         cluster::wrong_local_clock("20 minutes behind", 3),

@@ -1,10 +1,12 @@
 //! Chooses an orchestrator, connects to it, and abandons it after a failure.
 //!
-//! Invariant: a connection is used only after a verified keyset has listed the node at its other end.
+//! Invariant: a connection is used only after a verified keyset has listed the node at its other end, and only if that
+//! node runs this release or a later one.
 
 use control::{
     advice::sentences::{self, OrchestratorRemedy},
     network::{addresses, failover::FailoverStep},
+    overlap,
 };
 use probe::Point;
 use protocol::{
@@ -37,7 +39,7 @@ impl ClusterLink {
         }
         self.record_disconnection();
         let address = self.next_address().await?;
-        match Box::pin(self.dial_chosen_or_other(&address)).await {
+        match Box::pin(self.dial_upgraded(&address)).await {
             Ok((address, peer, orchestrator)) => {
                 Box::pin(self.probe_initial_addresses()).await;
                 // The keyset that it sent may have changed its entry in `candidates`.
@@ -56,6 +58,19 @@ impl ClusterLink {
                 Err(failure)
             }
         }
+    }
+
+    /// Connects to `chosen`, or to an upgraded orchestrator if that one runs an earlier release. The package of an
+    /// orchestrator also replaces the agent and the admin's program on its machine, in the middle of a rolling upgrade.
+    async fn dial_upgraded(&self, chosen: &str) -> Result<(String, PeerConnection, Orchestrator), Failure> {
+        let (address, peer, orchestrator) = self.dial_chosen_or_other(chosen).await?;
+        let Err(refusal) = require_this_release(&peer) else { return Ok((address, peer, orchestrator)) };
+
+        let dials = self.trust().addresses.into_iter().map(|address| async move {
+            let (peer, orchestrator) = self.dial_and_verify(&address).await?;
+            require_this_release(&peer).map(|()| (address, peer, orchestrator))
+        });
+        first_success(dials).await.map_err(|_| refusal)
     }
 
     /// Makes the next call use another orchestrator, unless a failover has happened since the report `since`.
@@ -111,10 +126,11 @@ impl ClusterLink {
     /// Dials a single address, verifies the keyset that the node sends, and checks that this keyset lists the node as
     /// an orchestrator. The keyset and the address are then remembered.
     async fn dial_and_verify_single(&self, address: &str) -> Result<(PeerConnection, Orchestrator), Failure> {
-        let peer = self.0.endpoint.dial(address, None, self.0.pace, DIAL_TIMEOUT).await?;
+        let mut peer = self.0.endpoint.dial(address, None, self.0.pace, DIAL_TIMEOUT).await?;
         // The dialer's TLS handshake succeeds even if the callee then refuses it, so only a reply proves the
         // connection.
         let welcome = peer.call(Hello { agent: AGENT.into() }, DIAL_TIMEOUT).await?;
+        peer.agent = welcome.agent.into();
         let Some(keyset) = welcome.keyset else { return Err(explain_missing_keyset(&peer, address).await) };
         let keyset = self.verify_keyset(keyset)?;
         let orchestrator = keyset.orchestrators.iter().find(|orchestrator| orchestrator.key == *peer.key());
@@ -137,6 +153,11 @@ impl ClusterLink {
         peer.close();
         Ok(orchestrator)
     }
+}
+
+/// Closes the connection to an orchestrator of an earlier release, and fails.
+fn require_this_release(peer: &PeerConnection) -> Result<(), Failure> {
+    overlap::check_orchestrator(&peer.agent, peer.address()).inspect_err(|_| peer.close())
 }
 
 async fn explain_missing_keyset(peer: &PeerConnection, address: &str) -> Failure {

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use actors_net::{PeerDialer, shared::SingleWriter, small_file};
 use control::Ledger;
 use env::Env;
+use futures_util::future::BoxFuture;
 use protocol::{
     failure::{Code, Failure},
     ids::{ClusterId, NodeId},
@@ -153,6 +154,15 @@ impl OrchestratorState {
         let start = |name, work| background::start(name, &supervisor, work);
         // These tasks would change the storages, or raise false alarms, by a ledger that was rolled back.
         let start_guarded = |name, work| start(name, Box::pin(rollback::until_found(context.clone(), work)));
+        // These tasks propose commands that a log refuses until its cluster version has risen.
+        let start_when_served = |name, work: BoxFuture<'static, ()>| {
+            let log = log.clone();
+            let work = async move {
+                log.wait_until(Ledger::is_served).await;
+                work.await;
+            };
+            start(name, Box::pin(rollback::until_found(context.clone(), Box::pin(work))))
+        };
         start("the rollback check", Box::pin(rollback::run(context.clone()))).await?;
         start("the record watcher", Box::pin(upkeep::follow_records(context.clone(), self.gate.clone()))).await?;
         start("the delivery of changes", Box::pin(upkeep::deliver_committed(context.clone()))).await?;
@@ -169,10 +179,10 @@ impl OrchestratorState {
         start("the health checks", Box::pin(tasks::health::run(context.clone()))).await?;
         start("the alert job", Box::pin(tasks::alerts::run(context.clone(), self.reminder_state.clone()))).await?;
         start("the weekly report", Box::pin(tasks::weekly_report::run(context.clone()))).await?;
-        start_guarded("retention", Box::pin(tasks::retention::run(context.clone(), read_cache))).await?;
-        start_guarded("pruning", Box::pin(tasks::prune::run(context.clone()))).await?;
-        start_guarded("copying", Box::pin(tasks::copies::run(context.clone()))).await?;
-        start_guarded("the audit of pruning", Box::pin(tasks::integrity_check::run(context.clone()))).await?;
+        start_when_served("retention", Box::pin(tasks::retention::run(context.clone(), read_cache))).await?;
+        start_when_served("pruning", Box::pin(tasks::prune::run(context.clone()))).await?;
+        start_when_served("copying", Box::pin(tasks::copies::run(context.clone()))).await?;
+        start_when_served("the audit of pruning", Box::pin(tasks::integrity_check::run(context.clone()))).await?;
         start("the event log", Box::pin(tasks::events::run(context.clone()))).await?;
         start("the lifecycle check", Box::pin(tasks::lifecycle::run(context.clone()))).await?;
         start("the renewal of locks", Box::pin(tasks::locks::run(context.clone()))).await?;

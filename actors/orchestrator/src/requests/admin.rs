@@ -34,6 +34,7 @@ pub async fn submit_records(
     };
     let to_audit = records.iter().filter(is_audited).map(|record| record.signed().clone()).collect();
     check_authors(context, &records)?;
+    super::barrier::check_records(context, &records).await?;
     let push = wire::Push { records: records.iter().map(|record| record.signed().clone()).collect() };
     let has_keyset = records.iter().any(|record| matches!(record.payload(), Payload::Keyset(_)));
     let naming_guard = naming_lock.lock().await;

@@ -4,6 +4,7 @@
 //! returned only after a linearizable read (`catch_up`).
 
 mod admin;
+mod barrier;
 mod commits;
 mod configuration;
 mod copies;
@@ -85,6 +86,7 @@ impl RequestHandlers {
         }
         rolled_back::refuse(context, &incoming.request).await?;
         self.check_budget(&standing, &incoming.request)?;
+        barrier::check_call(context, &incoming.request).await?;
         let caller = AuthorizedCaller { standing, incoming: &incoming };
         match incoming.request.clone() {
             Request::Hello(_) | Request::Adopt(_) | Request::GetVersions(_) | Request::GetReferral(_) => {

@@ -20,6 +20,9 @@ const ROUNDS_PER_KEYSET: u64 = 8;
 const ROUNDS_PER_VERSION_CHECK: u64 = 4;
 /// Versions are queried in each of these first rounds, because clients wait for a new cluster to reach its version.
 const ROUNDS_EARLY: u64 = 16;
+/// The interval and the duration of the extra rounds after a start, in which a new cluster raises its version.
+const FOUNDING_INTERVAL: Duration = Duration::from_millis(100);
+const FOUNDING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Rounds between reviews of all connections. Keys and shares also end through the ledger, with no record change.
 const ROUNDS_PER_REVIEW: u64 = 60;
 
@@ -27,6 +30,7 @@ const ROUNDS_PER_REVIEW: u64 = 60;
 pub async fn run(context: Context, service: Arc<dyn CallService>) {
     let mut task =
         UpkeepTask { context, rounds: 0, supplied_peers: SingleWriter::new(BTreeSet::new()), tasks: TaskGroup::new() };
+    task.hasten_founding().await;
     loop {
         rounds::wait(&*task.context.env.clock, INTERVAL).await;
         if task.context.log.is_leader() {
@@ -84,6 +88,18 @@ struct UpkeepTask {
 }
 
 impl UpkeepTask {
+    /// Repeats the leader's round at short intervals, because the first commands on a new cluster wait for its version.
+    async fn hasten_founding(&self) {
+        let Context { env, log, .. } = &self.context;
+        let deadline = env.clock.monotonic() + FOUNDING_TIMEOUT;
+        while !log.ledger().read().is_served() && env.clock.monotonic() < deadline {
+            env.clock.sleep(FOUNDING_INTERVAL).await;
+            if log.is_leader() {
+                self.run_leader_round().await;
+            }
+        }
+    }
+
     /// Shares keysets and secrets with new or returning peers. Runs on every orchestrator.
     async fn share_with_peers(&mut self) {
         self.rounds += 1;

@@ -14,6 +14,7 @@ pub mod health;
 pub mod helpdesk;
 pub mod kubernetes;
 pub mod metrics;
+pub mod old_programs;
 pub mod orders;
 pub mod released_formats;
 pub mod released_ledgers;

@@ -213,6 +213,20 @@ pub async fn found_with(env: &Env, wanted_trust: Option<Trust>) -> anyhow::Resul
 
 /// Like `found_with`, but on the first `orchestrators` machines.
 pub async fn found_on(env: &Env, orchestrators: u32, wanted_trust: Option<Trust>) -> anyhow::Result<Founded> {
+    add_storage_and_domain(env, init_on(env, orchestrators).await?, wanted_trust).await
+}
+
+/// A cluster that has neither a storage nor a domain yet.
+pub struct EmptyCluster {
+    /// The connection of its admin.
+    pub operator: Operator,
+    /// The seed of its root key.
+    pub root_seed: [u8; 32],
+    admin_seed: [u8; 32],
+}
+
+/// Adopts the first `orchestrators` machines as a new cluster.
+pub async fn init_on(env: &Env, orchestrators: u32) -> anyhow::Result<EmptyCluster> {
     let root_seed: [u8; 32] = env.rng.array();
     let root = Signer::from_seed(&root_seed);
     let admin_seed: [u8; 32] = env.rng.array();
@@ -226,7 +240,15 @@ pub async fn found_on(env: &Env, orchestrators: u32, wanted_trust: Option<Trust>
     };
     let addresses = candidates.into_iter().map(|candidate| candidate.address).collect();
     let trust = Trusted::new(root.public(), keyset.version().keyset, addresses);
-    let operator = Operator::new(env, admin_seed, trust)?;
+    Ok(EmptyCluster { operator: Operator::new(env, admin_seed, trust)?, root_seed, admin_seed })
+}
+
+/// Completes a new cluster. Its domain gets the given trust mode, or a random one.
+pub async fn add_storage_and_domain(
+    env: &Env,
+    EmptyCluster { operator, root_seed, admin_seed }: EmptyCluster,
+    wanted_trust: Option<Trust>,
+) -> anyhow::Result<Founded> {
     let wanted = storage(RepositoryId(env.rng.array()));
     let storage = loop {
         match operator.add_storage(wanted.clone(), &credential(), ExpectedMarker::Nothing).await {

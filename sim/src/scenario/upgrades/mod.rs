@@ -2,7 +2,9 @@
 //! work side by side. Then a node with the old version tries to join, and one orchestrator is downgraded. The
 //! operator's program is newer than all of them, and makes calls that they do not know.
 //!
-//! Checks: the cluster version rises only once the last orchestrator is upgraded. The old program refuses the newer log
+//! The cluster begins with a fourth member that is too old for any backup, and is then lost.
+//!
+//! Checks: changes are refused until that member is removed, which the refusal allows. The cluster version rises only once the last orchestrator is upgraded. The old program refuses the newer log
 //! with an error that names the versions, and damages nothing. No acknowledged snapshot (I3) or record is lost, and all
 //! orchestrators agree (I2).
 
@@ -40,15 +42,18 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 /// The cluster version after the upgrade, and the ranges that the old and new programs support.
-const NEXT: u8 = cluster_version::BACKUPS_NOTED;
+const NEXT: u8 = ClusterVersions::OWN.last;
 const OLD: ClusterVersions = ClusterVersions { first: cluster_version::FIRST, last: NEXT - 1 };
 const NEW: ClusterVersions = ClusterVersions { first: cluster_version::FIRST, last: NEXT };
-/// The node that tries to join with the old program.
+/// The range of a program that keeps the cluster from taking backups.
+const UNSERVED: ClusterVersions =
+    ClusterVersions { first: cluster_version::FIRST, last: cluster_version::OLDEST_SERVED - 1 };
+/// The fourth member, which later tries to join again with the old program.
 const NEWCOMER: Node = Node(ORCHESTRATORS);
 const OPERATOR: Node = Node(ORCHESTRATORS + 1);
 const CLIENTS: u32 = 2;
 /// The period in which faults start, during the upgrades.
-const FAULTS: std::ops::Range<Duration> = millis(8_000, 40_000);
+const FAULTS: std::ops::Range<Duration> = millis(20_000, 52_000);
 const DEADLINE: Duration = Duration::from_secs(600);
 
 /// The state that the machines and the checker share.
@@ -56,6 +61,8 @@ const DEADLINE: Duration = Duration::from_secs(600);
 struct Script {
     /// Whether each orchestrator has the new program.
     newer: [bool; ORCHESTRATORS as usize],
+    /// Whether the operator has seen the refusal that the fourth member causes.
+    was_blocked: bool,
     /// The number of upgraded orchestrators at the operator's last successful check.
     seen: Option<usize>,
     /// The error with which the old program refused the newer log.
@@ -82,7 +89,13 @@ impl Script {
     }
 
     fn speaks(&self, node: Node) -> ClusterVersions {
-        if self.newer.get(node.0 as usize) == Some(&true) { NEW } else { OLD }
+        if node == NEWCOMER && !self.was_blocked {
+            UNSERVED
+        } else if self.newer.get(node.0 as usize) == Some(&true) {
+            NEW
+        } else {
+            OLD
+        }
     }
 }
 
@@ -123,7 +136,10 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     }
     stage.world.boot_all();
 
+    stage.wait("refusal of a change", |script| script.was_blocked)?;
+    stage.world.strike(Fault::Kill(NEWCOMER));
     stage.wait("first backups", |script| script.seen == Some(0) && script.snapshots() >= CLIENTS as usize)?;
+    stage.world.strike(Fault::Boot(NEWCOMER));
     for (index, node) in order.iter().enumerate() {
         stage.script().newer[node.0 as usize] = true;
         stage.restart(*node);
@@ -137,7 +153,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.restart(back);
     stage.wait("refusal of a newer log", |script| script.refused.is_some())?;
     let said = stage.script().refused.clone().unwrap_or_default();
-    ensure!(said.contains("at cluster version 2, but this program supports version 1"), "the old program said: {said}");
+    let expected = format!("at cluster version {NEXT}, but this program supports {OLD}");
+    ensure!(said.contains(&expected), "the old program said: {said}");
     let before = stage.script().snapshots();
     stage.wait("backups without it", |script| script.snapshots() > before + 1)?;
     stage.script().newer[back.0 as usize] = true;

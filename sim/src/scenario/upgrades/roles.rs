@@ -9,6 +9,7 @@ use protocol::{
     codec::{self, blob::Blob, extensions::Extensions},
     crypto::sign::Signer,
     failure::{Code, Failure},
+    ids::ClientId,
     limits,
     record::{Domain, Payload, Subject, SubjectId},
     replicated::audit::Act,
@@ -18,7 +19,7 @@ use protocol::{
 use super::{CLIENTS, NEWCOMER, NEXT, ORCHESTRATORS, Script};
 use crate::scenario::stage::{
     MayRetry, Player,
-    founding::{self, PORT, agree, candidate, found, start_as},
+    founding::{self, EmptyCluster, PORT, agree, candidate, start_as},
     person,
 };
 
@@ -46,7 +47,9 @@ pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
 
 /// The operator: creates the cluster, monitors its version, and runs the final checks.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
-    let founded = found(&me.env).await?;
+    let empty = founding::init_on(&me.env, ORCHESTRATORS + 1).await?;
+    remove_blocking_member(&me, &empty).await?;
+    let founded = founding::add_storage_and_domain(&me.env, empty, None).await?;
     let token = founded.token(&me, "all", CLIENTS).await?;
     me.script().token = Some(token);
     let operator = founded.operator;
@@ -75,6 +78,30 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     founding::invariant_acknowledged_snapshots_are_listed(&me, &operator, &acknowledged).await?;
     operator.close().await;
     me.script().checked = true;
+    Ok(())
+}
+
+/// Checks that a change is refused with the name of the member that is too old, and removes it once it is lost.
+async fn remove_blocking_member(me: &Player<Script>, cluster: &EmptyCluster) -> anyhow::Result<()> {
+    let EmptyCluster { operator, root_seed, .. } = cluster;
+    let name = candidate(NEWCOMER.0).name;
+    loop {
+        match operator.silence_alerts(ClientId([1; 16]), None, "").await {
+            Err(failure) if failure.may_retry() => me.pause().await,
+            Err(failure) if failure.message.contains(&format!("orchestrator {name} is too old")) => break,
+            other => bail!("a change beside a member that is too old was answered with {other:?}"),
+        }
+    }
+    me.script().was_blocked = true;
+    me.pause().await;
+
+    let root = Signer::from_seed(root_seed);
+    while me.retry(|| operator.roster()).await?.keyset.orchestrators.len() > ORCHESTRATORS as usize {
+        match operator.remove_orchestrator(&name, &root).await {
+            Err(failure) if failure.may_retry() => me.pause().await,
+            removed => _ = removed.context("orchestrator remove")?,
+        }
+    }
     Ok(())
 }
 

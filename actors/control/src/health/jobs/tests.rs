@@ -51,7 +51,7 @@ impl Machine {
 
     fn report(&mut self, hour: u64, main: Option<Run>, jobs: &[JobReport]) {
         let report = ClientReport {
-            agent: "nuthatch/0.6.0".into(),
+            agent: "nuthatch/0.8.0".into(),
             backup: main,
             next_run: Some(UnixMillis(1)),
             ..ClientReport::default()
