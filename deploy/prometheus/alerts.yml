@@ -60,7 +60,7 @@ groups:
           summary: The cluster has no quorum, so backups have stopped
           description: "For details and next steps, run `nuthatch cluster status`."
       - alert: NuthatchNoLeader
-        # This covers a cluster whose orchestrators are all down, or too old to report their quorum.
+        # This covers a cluster whose orchestrators are all down.
         expr: absent(nuthatch_orchestrator_leads == 1) and absent(nuthatch_orchestrator_has_quorum)
         for: 5m
         labels: { severity: critical }
