@@ -1,7 +1,7 @@
 //! The ledger items of clients and snapshots that never existed.
 //!
 //! Invariant: a client's items depend only on the fleet and its number, so a large fleet can be generated twice instead
-//! of being held in memory. Every release since 0.3.0 can read them.
+//! of being held in memory. The previous release can read them too.
 
 use control::{Ledger, ledger::PartKey};
 use env::Rng;
@@ -54,7 +54,7 @@ impl History {
     pub fn cluster_version(self) -> u8 {
         match self {
             Self::Unmarked => cluster_version::FIRST,
-            Self::Purged(_) | Self::Steady(_) => cluster_version::RETENTION,
+            Self::Purged(_) | Self::Steady(_) => cluster_version::OLDEST_SERVED,
         }
     }
 

@@ -290,7 +290,7 @@ pub const AUDIT_ACCESS_PER_DAY_MAX: usize = 8;
 /// The longest record that the audit trail keeps whole, in bytes; of others, the hash. A
 /// keyset of five orchestrators and ten admins fits.
 pub const AUDIT_RECORD_BYTES_MAX: usize = 2048;
-/// The longest storage record that the audit trail keeps whole from cluster version 9, in bytes: five locations with a
+/// The longest storage record that the audit trail keeps whole, in bytes: five locations with a
 /// CA certificate each fit. Only admins sign such records, and rarely.
 pub const AUDIT_STORAGE_BYTES_MAX: usize = 12 << 10;
 /// Acts that wait on one orchestrator to be entered into the audit trail: as many as can be
@@ -407,9 +407,9 @@ pub const LAST_CONSISTENT_MAX: usize = 10;
 pub const RELEASED_SERIES_MAX: usize = 64;
 /// Earlier snapshots that one is compared with. Each comparison reads the tree nodes in which the two differ.
 pub const COMPARED_SNAPSHOTS_MAX: usize = 16;
-/// Names in one prune or deletion record, and packs in one prune batch below cluster version 9.
+/// Names in one prune or deletion record, and packs in one prune batch of an old log.
 pub const PRUNE_BATCH_MAX: usize = 65_536;
-/// Packs in one prune batch from cluster version 9: a day's backups of 20,000 hourly machines, and 50 MB in the ledger.
+/// Packs in one prune batch: a day's backups of 20,000 hourly machines, and 50 MB in the ledger.
 pub const PRUNE_BATCH_LARGE_MAX: usize = 1 << 20;
 /// Age from which a purged snapshot's record is dropped, in seconds: the fleet page shows the backups of 30 days, and an
 /// interrupted commit stays in doubt for as long.

@@ -105,7 +105,7 @@ impl Token {
         self.write(TEXT)
     }
 
-    /// Encodes the token as text. It uses version 1, which older programs read, unless the root key was rotated.
+    /// Encodes the token as text. It uses the shorter version 1, unless the root key was rotated.
     pub(crate) fn write(&self, kind: TextFormat) -> String {
         match &self.later_root {
             None => kind.encode(1, self),

@@ -7,7 +7,6 @@ use protocol::{
     format::escrow::{Escrow, EscrowKey},
     record::Domain,
     replicated::Ownership,
-    wire::Health,
 };
 use serde::{Deserialize, Serialize};
 
@@ -42,21 +41,9 @@ pub fn terms_without_downgrade(offered: Escrow, pinned: Option<Escrow>) -> Optio
     }
 }
 
-/// The first release that stores keys in its commits.
-const STORES_KEYS_SINCE: semver::Version = semver::Version::new(0, 5, 0);
-
-/// Marks a client's health if its domain has a recovery key, so that lists can give the key that name. For a client
-/// that has reported an older release, it is only an escrow key.
-pub fn mark_recovery_key(health: &mut Health, domain: Option<&Domain>) {
-    let is_bound = domain.and_then(Domain::unverified_escrow).is_some_and(|escrow| escrow.binding().is_some());
-    if is_bound && !health.report.as_ref().is_some_and(|(_, report)| predates_stored_keys(&report.agent)) {
-        health.has_recovery_key = true;
-    }
-}
-
-fn predates_stored_keys(agent: &str) -> bool {
-    let version = agent.strip_prefix("nuthatch/").and_then(|version| semver::Version::parse(version).ok());
-    version.is_some_and(|version| version < STORES_KEYS_SINCE)
+/// Whether a domain's escrow key is a recovery key, so that lists can give it that name.
+pub fn has_recovery_key(domain: Option<&Domain>) -> bool {
+    domain.and_then(Domain::unverified_escrow).is_some_and(|escrow| escrow.binding().is_some())
 }
 
 #[cfg(test)]
@@ -69,11 +56,6 @@ mod tests {
     };
 
     use super::*;
-
-    #[test]
-    fn only_released_programs_that_store_no_keys_are_too_old() {
-        assert_eq!(["nuthatch/0.4.0", "nuthatch/0.5.0", "other"].map(predates_stored_keys), [true, false, false]);
-    }
 
     fn terms(key: u8, set_at: u64) -> Escrow {
         let key = EscrowKey(EncryptionKey([key; 32]));

@@ -8,15 +8,11 @@ use protocol::{
     failure::{Code, Failure},
     limits,
     local::{LocalRight, Rights, Status},
-    replicated::{ClientAttest, IssueKind, SnapshotRecord},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    policy::{PolicyLayers, shown_value},
-    snapshots::DataState,
-};
+use crate::policy::{PolicyLayers, shown_value};
 
 /// The least time between two notifications. It is under a day, so that an hourly job does not drift later each day.
 const NOTIFY_INTERVAL_SECS: u64 = 23 * 3600 + 1800;
@@ -80,57 +76,6 @@ impl LocalUserPolicy {
         Err(Failure::denied(format!(
             "the policy does not let this machine's users {action}: its field local_users lacks the item {name}"
         )))
-    }
-}
-
-/// The health issues that 0.4.0 shows to users. Its programs read and send them, so the list never changes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LegacyConcern {
-    /// A hold keeps data that later backups lack.
-    Held,
-    /// A snapshot has missing chunks.
-    Damaged,
-    /// The last check failed.
-    CheckFailed,
-}
-
-impl LegacyConcern {
-    /// The extension of a status that has its concern.
-    const EXTENSION: u32 = 2;
-
-    /// The concern of a status.
-    pub fn of(status: &Status) -> Option<Self> {
-        status.more.read("status", Self::EXTENSION).ok().flatten()
-    }
-
-    /// The same status, with a concern if one is given.
-    pub fn attach(concern: Option<Self>, mut status: Status) -> Status {
-        if let Some(concern) = &concern {
-            status.more.set(Self::EXTENSION, concern);
-        }
-        status
-    }
-
-    /// The most urgent concern about a machine's snapshots.
-    pub fn of_snapshots(snapshots: &[SnapshotRecord], attests: &[ClientAttest]) -> Option<Self> {
-        if snapshots.iter().any(SnapshotRecord::is_held) {
-            return Some(Self::Held);
-        }
-        snapshots.iter().any(|snapshot| DataState::of(snapshot, attests).missing_chunks() > 0).then_some(Self::Damaged)
-    }
-
-    /// The most urgent concern about a machine's snapshots, among the kinds of its issues.
-    pub fn among(issues: &[IssueKind]) -> Option<Self> {
-        [Self::Held, Self::Damaged].into_iter().find(|concern| issues.contains(&concern.kind()))
-    }
-
-    /// Its health issue.
-    pub fn kind(self) -> IssueKind {
-        match self {
-            Self::Held => IssueKind::Held,
-            Self::Damaged => IssueKind::Damaged,
-            Self::CheckFailed => IssueKind::CheckFailed,
-        }
     }
 }
 

@@ -56,15 +56,10 @@ pub fn participation(
     }
 }
 
-/// Whether a client is executing an order. `is_unanswered` says that the order is known to wait for this client.
-pub fn is_running(order: &Order, client: &ClientStatus, is_unanswered: bool, now: UnixMillis) -> bool {
+/// Whether a client is executing an order.
+pub fn is_running(order: &Order, client: &ClientStatus, now: UnixMillis) -> bool {
     let Some(health) = &client.health else { return false };
     let reported = health.report.as_ref().map(|(_, report)| report.running_orders.as_slice()).unwrap_or_default();
-    if reported.is_empty() {
-        // An older release does not name its orders, but starts no other backup while an order to back up waits.
-        let has_started_since = health.running.is_some_and(|backup| backup.started >= order.given);
-        return is_unanswered && order.task == Task::BackUp && has_started_since;
-    }
     // A machine that was switched off cannot take its report back, and a backup can outlast its order.
     let is_busy = client.lease.is_some() || health.restoring.is_some();
     reported.contains(&order.id) && (now < order.expires || is_busy)
@@ -109,11 +104,6 @@ pub fn check_restore_path(path: &Path) -> Result<(), String> {
     }
 }
 
-/// Whether a client's last report came from a program that does not understand orders to restore.
-pub fn is_too_old_to_restore(ledger: &Ledger, client: &ClientId) -> bool {
-    ledger.last_report(client).is_some_and(|reported| !reported.report.understands_restore_orders)
-}
-
 /// Whether a recovered client has answered an order. Its new machine has no record of what the old one ran, and would run
 /// it again. Pauses and resumptions are still sent, so that an admin's pause also holds on the new machine.
 fn would_be_repeated(ledger: &Ledger, client: &ClientId, order: &Order) -> bool {
@@ -133,8 +123,6 @@ pub fn to_send<'a>(
         .orders()
         .filter(|stored| now < stored.order.expires && stored.applies_to(enrollment, attributes))
         .collect();
-    // An older client never answers an order that it cannot read, so those would crowd out the others.
-    orders.retain(|stored| stored.order.task != Task::Restore || !is_too_old_to_restore(ledger, &enrollment.client));
     orders.retain(|stored| !would_be_repeated(ledger, &enrollment.client, &stored.order));
     orders.sort_by_key(|stored| {
         let is_unanswered = ledger.order_answer(&enrollment.client, &stored.order.id).is_none();

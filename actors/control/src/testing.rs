@@ -295,6 +295,21 @@ pub fn policy_records(number: u64, policies: &Policies) -> Vec<Record> {
     records
 }
 
+/// The cluster versions that brought some rules, as the stored logs have them.
+pub mod versions {
+    pub const HISTORY: u8 = 6;
+    pub const COPIES: u8 = 8;
+    pub const RECOVERY: u8 = 9;
+    pub const FLOORS: u8 = 9;
+    pub const COPY_DAMAGE: u8 = 10;
+    pub const RUNS: u8 = 10;
+    pub const REPLACEMENTS: u8 = 11;
+    pub const PERSON_CLAIMS: u8 = 12;
+    pub const HYBRID_BOXES: u8 = 12;
+    pub const RELISTING: u8 = 12;
+    pub const RETURNED_PACKS: u8 = 12;
+}
+
 /// Raises a ledger to the newest cluster version.
 pub fn raise(ledger: &mut Ledger) {
     raise_to(ledger, protocol::replicated::cluster_version::ClusterVersions::OWN.last);

@@ -88,8 +88,7 @@ impl PeerConnection {
         };
         let bytes = exchanged.inspect_err(|failure| tracing::debug!(call = name, %failure, "a call got no reply"))?;
 
-        let answer = codec::decode::<Answer>("reply", &bytes).unwrap_or_else(|error| Err(error.into()));
-        Ok(answer.map_err(|failure| explain_unknown_call(failure, self.address())))
+        Ok(codec::decode::<Answer>("reply", &bytes).unwrap_or_else(|error| Err(error.into())))
     }
 
     /// Classifies a lost connection: final if the peer denied access, and otherwise retryable.
@@ -132,17 +131,6 @@ pub(crate) fn typed_reply<C: Call>(answer: Answer) -> Result<C::Reply, Failure> 
     }
 }
 
-/// Rewords an older orchestrator's answer to a call that it does not know, which names only the call's number.
-fn explain_unknown_call(failure: Failure, address: &str) -> Failure {
-    if !control::advice::sentences::is_unknown_call(&failure) {
-        return failure;
-    }
-    Failure::invalid(format!(
-        "the orchestrator at {address} runs an older version of nuthatch, which lacks this feature: finish the upgrade \
-         of all orchestrators, and try again"
-    ))
-}
-
 /// Keying material of a connection's TLS session.
 pub fn export_keying_material(connection: &Connection, label: &[u8]) -> Result<[u8; 32], Failure> {
     let mut output = [0; 32];
@@ -150,21 +138,4 @@ pub fn export_keying_material(connection: &Connection, label: &[u8]) -> Result<[
         .export_keying_material(&mut output, label, b"")
         .map_err(|_| Failure::internal("cannot export keying material from TLS"))?;
     Ok(output)
-}
-
-#[cfg(test)]
-mod tests {
-    use protocol::failure::Code;
-
-    use super::*;
-
-    #[test]
-    fn unknown_call_advises_finishing_the_upgrade() {
-        let refusal = protocol::wire::read_call(&codec::encode(&(1000_u32, 1000_u32))).unwrap_err();
-        let explained = explain_unknown_call(refusal, "nas:7300");
-        assert_eq!(explained.code, Code::Invalid);
-        assert!(explained.message.contains("nas:7300") && explained.message.contains("finish the upgrade"));
-        let other = Failure::invalid("the name is too long");
-        assert_eq!(explain_unknown_call(other.clone(), "nas:7300"), other);
-    }
 }

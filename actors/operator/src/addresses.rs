@@ -19,18 +19,14 @@ pub(super) const REMEDY: ReconnectAdvice = ReconnectAdvice {
     after_rebuild: "run `nuthatch admin recover` with the root key of the rebuild and an empty directory as --home",
     read_saved_trust: |_| None,
 };
-/// The time that orchestrators may take to connect. An older one needs ten seconds to publish its address record.
+/// The time that orchestrators may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Operator {
     /// The orchestrators of a keyset, each with the addresses at which it is reached.
     pub(super) async fn locate_orchestrators(&self, keyset: &Record) -> Result<Vec<Orchestrator>, Failure> {
         let subjects = keyset_of(keyset)?.orchestrators.iter().map(|node| Subject::Address(node.id())).collect();
-        let address_records = match self.records(subjects).await {
-            // An older orchestrator has no address records.
-            Err(failure) if failure.code == Code::Invalid => Vec::new(),
-            address_records => address_records?,
-        };
+        let address_records = self.records(subjects).await?;
         let mut set = self.trust().empty_record_set();
         set.insert_all(address_records.into_iter().chain([keyset.clone()]));
         self.link.learn_records(&set)?;
@@ -101,7 +97,7 @@ impl Operator {
     async fn address_record(&self, node: &Orchestrator) -> Result<Option<SignedRecord>, Failure> {
         // Orchestrators do not dial public addresses.
         if is_address(&node.address) {
-            // An older orchestrator refuses this, and announces its local address instead.
+            // The node then announces its local address, which `cluster reconnect` can correct.
             let _ = self.call_node(node, wire::Moved { to: node.address.clone() }).await;
         }
         let subject = Subject::Address(node.id());

@@ -13,7 +13,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::RepositoryId,
     record::{Location, LocationSettings, Payload, Record, SecretId, Slot, Storage, StorageCredential, Subject},
-    replicated::{CopyPhase, CopyProgress, CopyRequest, LocationState, cluster_version},
+    replicated::{CopyPhase, CopyProgress, CopyRequest, LocationState},
     wire,
 };
 
@@ -33,19 +33,10 @@ impl Operator {
         storage.ok_or_else(|| Failure::not_found(format!("the cluster has no storage with repository {repository}")))
     }
 
-    /// The locations of every storage, with their state. It is empty if the orchestrator does not support copies.
+    /// The locations of every storage, with their state.
     #[env::boxed]
     pub async fn copies(&self) -> Result<Vec<wire::StorageCopies>, Failure> {
-        match self.call(wire::GetCopies {}).await {
-            Err(failure) if failure.code == Code::Invalid => Ok(Vec::new()),
-            answer => answer,
-        }
-    }
-
-    /// Fails unless every orchestrator supports copies.
-    #[env::boxed]
-    pub async fn require_copies(&self) -> Result<(), Failure> {
-        self.require_cluster_version(cluster_version::COPIES, "a copy needs a nuthatch newer than 0.2.0").await
+        self.call(wire::GetCopies {}).await
     }
 
     /// Fails if `copy` cannot become a copy of its repository's storage. Nothing is written.
@@ -62,8 +53,7 @@ impl Operator {
         credential: &StorageCredential,
         settings: LocationSettings,
     ) -> Result<Location, Failure> {
-        self.require_copies().await?;
-        let recorded = self.credential_to_record(&mut copy, credential).await?;
+        let recorded = copy.credential_to_record(credential);
         let (mut storage, mut location) = self.plan_copy(copy, credential, settings).await?;
         copy_checks::refuse_alias(&self.env, &storage, &location, credential).await?;
         write_marker(&self.env, &self.cluster, &location.storage, credential, ExpectedMarker::KnownOrNothing).await?;
@@ -133,7 +123,6 @@ impl Operator {
         slot: Slot,
         settings: LocationSettings,
     ) -> Result<(), Failure> {
-        self.require_copies().await?;
         let mut storage = self.storage(repository).await?;
         let location = storage.location(slot).ok_or_else(copy_removed_error)?;
         storage.set_location(Location { settings, ..location })?;
@@ -143,7 +132,6 @@ impl Operator {
     /// Has an orchestrator test whether it can renew the locks of a copy or of the primary.
     #[env::boxed]
     pub async fn test_locks(&self, repository: RepositoryId, slot: Slot) -> Result<wire::LockTrial, Failure> {
-        self.require_cluster_version(cluster_version::LOCK_RENEWAL, "renewing locks needs nuthatch 0.6.0").await?;
         self.link.call_with_scrub_timeout(wire::TestLocks { repository, slot }).await
     }
 

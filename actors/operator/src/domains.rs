@@ -194,7 +194,6 @@ impl Operator {
         let mut secrets = self.decrypt_own_secrets(&domain_records)?;
         let keyset = domain_records.roster.keyset_record.version().keyset;
         let mut last_generation = secrets.newest_generation().max(keys::last_generation(keyset.saturating_sub(1)));
-        let applied_before = self.highest_applied_index().await?;
         for _ in 0..ROTATIONS_MAX {
             let next = self.next_generation(&secrets, last_generation, keyset)?;
             let sealed = self.encrypt_for_admins(&domain_records.roster.keyset, *id, &next)?;
@@ -204,7 +203,7 @@ impl Operator {
                 // Back the secret up before it is used, so that it survives the loss of all orchestrators. A rebuild
                 // completes the delivery.
                 self.submit_admin_secrets(&domain_records, &next).await?;
-                self.await_backup_after(applied_before).await?;
+                self.await_ledger_backup().await?;
                 let delivered = self.distribute_secrets(id, &next, withheld_from).await?;
                 return Ok(SecretDelivery { generation: next.newest_generation(), ..delivered });
             }
@@ -231,12 +230,11 @@ impl Operator {
     #[env::boxed]
     pub async fn deliver_secrets(&self, id: &DomainId) -> Result<SecretDelivery, Failure> {
         let domain_records = self.fetch_domain_records(id).await?;
-        let applied_before = self.highest_applied_index().await?;
         let secrets = self.decrypt_own_secrets(&domain_records)?;
         if secrets.newest_generation() > domain_records.domain.generation {
             // A rotation was interrupted.
             self.submit_admin_secrets(&domain_records, &secrets).await?;
-            self.await_backup_after(applied_before).await?;
+            self.await_ledger_backup().await?;
         }
         self.distribute_secrets(id, &secrets, &[]).await
     }

@@ -15,9 +15,9 @@ use protocol::{
     ids::{ClientId, RepositoryId, SnapshotId},
     names::MARKER,
     record::{Location, Storage, StorageCredential},
-    replicated::{Disposition, DispositionAction, LocationState, SnapshotRecord, cluster_version},
+    replicated::{Disposition, DispositionAction, LocationState, SnapshotRecord},
     time::UnixMillis,
-    wire::{self, SnapshotReview},
+    wire::SnapshotReview,
 };
 
 use super::{Operator, storages_and_tokens::unusable_storage_error};
@@ -44,22 +44,18 @@ pub struct ClientRelisting {
 struct SurvivingCopy {
     contents: CopyContents,
     has_had_round: bool,
-    /// The time after which it has missed every purge. None if purged snapshots cannot be listed again.
+    /// The time after which it has missed every purge. None if it has had no round.
     unpurged_after: Option<UnixMillis>,
 }
 
 impl SurvivingCopy {
     /// `since` is the time at which it became a copy. Before that, it may have been the primary that was pruned.
-    fn of(state: &LocationState, since: UnixMillis, can_undo_purges: bool) -> Self {
+    fn of(state: &LocationState, since: UnixMillis) -> Self {
         // A round brings the prune records, and a sweep may delete after a round that has failed at its end.
         let deleting_sweep = state.sweep.as_ref().filter(|sweep| sweep.objects > 0);
         let swept_at = deleting_sweep.map(|sweep| sweep.at).unwrap_or_default();
         let last_update = state.round.map(|round| round.began.max(round.ended).max(swept_at).max(since));
-        Self {
-            contents: CopyContents::of(state),
-            has_had_round: state.round.is_some(),
-            unpurged_after: last_update.filter(|_| can_undo_purges),
-        }
+        Self { contents: CopyContents::of(state), has_had_round: state.round.is_some(), unpurged_after: last_update }
     }
 
     fn may_have(&self, snapshot: &MarkedSnapshot<'_>) -> bool {
@@ -164,11 +160,10 @@ impl Operator {
         repository: RepositoryId,
         copies: &[Location],
     ) -> Result<Vec<ClientRelisting>, Failure> {
-        let can_undo_purges = self.call(wire::GetVersions {}).await?.active >= Some(cluster_version::RELISTING);
         let mut survivors = Vec::new();
         for copy in copies {
             let state = self.location_state(repository, copy.slot).await?;
-            survivors.push(SurvivingCopy::of(&state, copy.since, can_undo_purges));
+            survivors.push(SurvivingCopy::of(&state, copy.since));
         }
         let mut plans = Vec::new();
         for status in self.clients().await? {
@@ -251,7 +246,7 @@ mod tests {
     }
 
     fn copied_on(number: u8) -> SurvivingCopy {
-        SurvivingCopy::of(&round_on(number), day(0), true)
+        SurvivingCopy::of(&round_on(number), day(0))
     }
 
     fn plan(history: &[(SnapshotRecord, Option<Disposition>)], copies: &[SurvivingCopy]) -> ClientRelisting {
@@ -303,7 +298,7 @@ mod tests {
         assert_eq!(steps(&history, &[copied_on(10)]), ([vec![1, 2], vec![1, 12], vec![11, 12]], false));
         // A second copy has the first of those replacements.
         assert_eq!(steps(&history, &[copied_on(10), copied_on(12)]).0[0], [2, 10]);
-        let unknown = SurvivingCopy::of(&LocationState::default(), day(0), true);
+        let unknown = SurvivingCopy::of(&LocationState::default(), day(0));
         assert_eq!(steps(&history, &[unknown]).0[0], [4, 1, 2, 10]);
     }
 
@@ -322,10 +317,9 @@ mod tests {
         let sweep = CopySweep { at: day(9), objects: 1, ..CopySweep::default() };
         for (copy, case) in [
             (copied_on(9), "it is up to date"),
-            (SurvivingCopy::of(&LocationState { sweep: Some(sweep), ..round_on(5) }, day(0), true), "it was swept"),
-            (SurvivingCopy::of(&round_on(5), day(9), true), "it was the primary at the time"),
-            (SurvivingCopy::of(&round_on(5), day(0), false), "the cluster version is too old"),
-            (SurvivingCopy::of(&LocationState::default(), day(0), true), "its contents are unknown"),
+            (SurvivingCopy::of(&LocationState { sweep: Some(sweep), ..round_on(5) }, day(0)), "it was swept"),
+            (SurvivingCopy::of(&round_on(5), day(9)), "it was the primary at the time"),
+            (SurvivingCopy::of(&LocationState::default(), day(0)), "its contents are unknown"),
         ] {
             assert_eq!(steps(&history, &[copy]), Default::default(), "{case}");
         }

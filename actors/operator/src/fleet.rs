@@ -8,13 +8,13 @@ use std::{
 use futures_util::future::join_all;
 use protocol::{
     crypto::encryption::EncryptedBox,
-    failure::{Code, Failure},
+    failure::Failure,
     ids::{ClientId, OrderId, PublicKey},
     job::JobName,
     record::{
         Orchestrator, Order, Payload, Person, Record, RestoreSource, Selector, Silence, Subject, Target, Task, Version,
     },
-    replicated::{Alert, DETAILS_HPKE_INFO, RunKey, cluster_version},
+    replicated::{Alert, DETAILS_HPKE_INFO, RunKey},
     time::UnixMillis,
     wire,
 };
@@ -40,17 +40,10 @@ impl Operator {
         self.submit_order(self.new_order(Selector::Client(client), Task::Diagnose, lifetime).with_run(run)).await
     }
 
-    /// Returns a client's recent backups, newest first, and whether the list includes failed ones. A cluster with an
-    /// older orchestrator keeps no history of runs, so the list is then made from the snapshots.
+    /// Returns a client's recent backups, newest first.
     #[env::boxed]
-    pub async fn runs(&self, client: ClientId) -> Result<(Vec<wire::ListedRun>, bool), Failure> {
-        match self.link.call(wire::ListRuns { client }).await {
-            Ok(history) => Ok((history.runs, true)),
-            Err(failure) if failure.code == Code::Invalid => {
-                Ok((control::run_history::list([], &self.snapshots(client).await?), false))
-            }
-            Err(failure) => Err(failure),
-        }
+    pub async fn runs(&self, client: ClientId) -> Result<Vec<wire::ListedRun>, Failure> {
+        Ok(self.link.call(wire::ListRuns { client }).await?.runs)
     }
 
     /// The names of the admins, and of those people with these keys whose records the caller may see.
@@ -74,7 +67,6 @@ impl Operator {
         source: &RestoreSource,
         lifetime: Duration,
     ) -> Result<Order, Failure> {
-        self.require_history_version("ordering a restore").await?;
         self.submit_order(self.new_order(Selector::Client(client), Task::Restore, lifetime).with_restore_source(source))
             .await
     }
@@ -98,22 +90,10 @@ impl Operator {
         until: Option<UnixMillis>,
         reason: &str,
     ) -> Result<(), Failure> {
-        self.require_history_version("silencing alerts").await?;
         let until = until.unwrap_or_default();
         let reason = reason.into();
         let more = Default::default();
         self.submit(vec![Payload::Silence(Silence { client, until, reason, more })]).await
-    }
-
-    /// Fails unless all orchestrators understand the options of alert targets that came with cluster version 9.
-    #[env::boxed]
-    pub async fn require_target_option(&self, option: &str) -> Result<(), Failure> {
-        self.link.require_cluster_version(&*self.env.clock, cluster_version::RECOVERY, option).await
-    }
-
-    /// Fails unless all orchestrators understand what came with cluster version 6. `what` names the operation.
-    pub(super) async fn require_history_version(&self, what: &str) -> Result<(), Failure> {
-        self.link.require_cluster_version(&*self.env.clock, cluster_version::HISTORY, what).await
     }
 
     /// Lists all orders, or one, with their results.

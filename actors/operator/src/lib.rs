@@ -53,7 +53,6 @@ use protocol::{
     replicated::{
         ClientAttest, Enrollment, Offer, SnapshotRecord, Tenure,
         audit::{Act, AuditEntry},
-        cluster_version,
         ledger::TimeCheck,
     },
     time::UnixMillis,
@@ -172,7 +171,7 @@ impl Operator {
         self.submit(vec![Payload::ClientRevocation(revocation)]).await
     }
 
-    /// The times at which clients were permanently revoked. For a revocation by a program before 0.7.0, it is that of
+    /// The times at which clients were permanently revoked. For a revocation that states none, it is that of
     /// its last audit entry, if the log still has one.
     #[env::boxed]
     pub async fn revocation_times(&self) -> Result<BTreeMap<ClientId, UnixMillis>, Failure> {
@@ -193,14 +192,7 @@ impl Operator {
         Ok(times)
     }
 
-    /// Fails unless the cluster lets an admin end a share.
-    #[env::boxed]
-    pub async fn require_share_control(&self) -> Result<(), Failure> {
-        let what = "ending the share of another machine";
-        self.link.require_cluster_version(&*self.env.clock, cluster_version::ACCESS_AUDIT, what).await
-    }
-
-    /// Ends a client's share. Cluster version 11.
+    /// Ends a client's share.
     #[env::boxed]
     pub async fn end_share(&self, client: ClientId, guest: PublicKey) -> Result<(), Failure> {
         let offer = Offer { client, number: 0, guest, share: None, more: Default::default() };

@@ -1,8 +1,8 @@
 //! Assigns names to domains, storages and clients.
 //!
 //! An orchestrator refuses a new domain or storage whose name it knows. All admins submit these to the same
-//! orchestrator, so that one of two who choose a name at the same time is refused. Only a partition, or an
-//! older program, can still make two with one name.
+//! orchestrator, so that one of two who choose a name at the same time is refused. Only a partition can
+//! still make two with one name.
 
 use protocol::{
     failure::{Code, Failure},

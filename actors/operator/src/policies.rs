@@ -20,7 +20,6 @@ use protocol::{
     failure::{Code, Failure},
     limits,
     record::{Payload, Policy, PolicyIndex, Record, Subject, Version},
-    replicated::cluster_version,
     wire,
 };
 
@@ -113,15 +112,6 @@ impl Operator {
         }
     }
 
-    /// Refuses new settings of jobs until all orchestrators agree on which of their snapshots expire.
-    #[env::boxed]
-    pub async fn require_jobs_for(&self, before: &Policies, after: &Policies) -> Result<(), Failure> {
-        if !control::policy::adds_job_settings(before, after) {
-            return Ok(());
-        }
-        self.link.require_cluster_version(&*self.env.clock, cluster_version::JOBS, "a policy with jobs").await
-    }
-
     /// Makes one attempt to apply a revision: stores the changed policies on a majority, and then proposes the next
     /// index. Returns `None` if another admin's change has come first.
     async fn amend_once(
@@ -159,8 +149,6 @@ impl Operator {
         if is_unchanged {
             return Ok(Some(PolicyAmendment { index_number: current_index.number, before, after, preview }));
         }
-
-        self.require_jobs_for(&before, &after).await?;
 
         let keyset = roster.keyset_record.version().keyset;
         let mut index = PolicyIndex {

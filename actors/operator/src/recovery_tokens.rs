@@ -4,7 +4,6 @@ use protocol::{
     failure::Failure,
     record::{Payload, RecoveryTerms, Revoked, TokenTerms},
     recovery_token::RecoveryToken,
-    replicated::cluster_version,
     time::UnixMillis,
     token::Welcome,
     wire::ClientStatus,
@@ -48,7 +47,6 @@ impl Operator {
                 enrollment.name
             )));
         }
-        self.link.require_cluster_version(&*self.env.clock, cluster_version::RECOVERY, "a recovery token").await?;
 
         // Update the addresses that the token carries.
         self.locate_orchestrators(&self.keyset_record().await?).await?;

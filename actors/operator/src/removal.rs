@@ -1,55 +1,15 @@
 //! Removes storages and domains that nothing needs any more. No object is deleted.
 
-use std::time::Duration;
-
 use protocol::{
     failure::Failure,
     ids::DomainId,
-    record::{Domain, Payload, Selector, Storage, StorageCredential, StorageFlag, Value},
-    replicated::cluster_version,
+    record::{Domain, Payload, Selector, Storage, StorageFlag, Value},
     wire::{self, ClientStatus},
 };
 
-use super::{Operator, RETRY_DELAY};
-
-/// The time that a new cluster may take to raise its version.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+use super::Operator;
 
 impl Operator {
-    /// Fails unless all orchestrators run 0.2.0 or later. `what` names the thing that needs them to.
-    pub(super) async fn require_new_orchestrators(&self, what: &str) -> Result<(), Failure> {
-        self.require_cluster_version(cluster_version::RETENTION, &format!("{what} needs nuthatch 0.2.0 or later")).await
-    }
-
-    /// The credential to record for a location that was reached with `used`. Fails if it is a role's, and an
-    /// orchestrator would take that for a key.
-    pub(super) async fn credential_to_record(
-        &self,
-        location: &mut Storage,
-        used: &StorageCredential,
-    ) -> Result<StorageCredential, Failure> {
-        let recorded = location.credential_to_record(used);
-        if recorded.is_role() {
-            self.require_cluster_version(cluster_version::BUCKET_ROLES, "a role needs nuthatch 0.8.0").await?;
-        }
-        Ok(recorded)
-    }
-
-    /// Fails unless the cluster has this version. `need` is the start of the error message.
-    pub(super) async fn require_cluster_version(&self, version: u8, need: &str) -> Result<(), Failure> {
-        let deadline = self.env.clock.monotonic() + VERSION_TIMEOUT;
-        while self.call(wire::GetVersions {}).await?.active < Some(version) {
-            if self.env.clock.monotonic() >= deadline {
-                return Err(Failure::invalid(format!(
-                    "{need} on every orchestrator: upgrade them, and check that all are running with `nuthatch \
-                     cluster status`"
-                )));
-            }
-            self.env.clock.sleep(RETRY_DELAY).await;
-        }
-        Ok(())
-    }
-
     /// Fails if a domain, a policy or a snapshot that is not forgotten still needs this storage.
     #[env::boxed]
     pub async fn check_storage_unused(&self, storage: &Storage) -> Result<(), Failure> {
@@ -87,7 +47,6 @@ impl Operator {
     /// Marks a storage as removed, so that orchestrators stop using it. The caller checks that it is unused.
     #[env::boxed]
     pub async fn remove_storage(&self, mut storage: Storage) -> Result<(), Failure> {
-        self.require_new_orchestrators("removing a storage").await?;
         storage.set_flag(StorageFlag::Removed, true);
         self.submit(vec![Payload::Storage(storage)]).await
     }
@@ -117,7 +76,6 @@ impl Operator {
     /// Revokes a domain's tokens and marks it as removed. The caller checks that it is unused.
     #[env::boxed]
     pub async fn remove_domain(&self, domain: Domain) -> Result<(), Failure> {
-        self.require_new_orchestrators("removing a domain").await?;
         self.revoke_tokens_of(&domain.id).await?;
         // A machine may have joined in the meantime.
         self.check_domain_unused(&domain).await?;

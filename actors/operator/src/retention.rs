@@ -7,9 +7,7 @@ use protocol::{
     job::JobName,
     limits,
     record::{AcceptedImports, Payload, Record, ReleasedHolds, Storage, Subject},
-    replicated::{
-        Attest, DispositionAction, DispositionStatement, PruneAction, PruneStatement, SnapshotRecord, cluster_version,
-    },
+    replicated::{Attest, DispositionAction, DispositionStatement, PruneAction, PruneStatement, SnapshotRecord},
     wire,
 };
 
@@ -42,7 +40,7 @@ impl Operator {
         self.send_statements(batches.map(|batch| self.next_statement((client, review), action, batch)).collect()).await
     }
 
-    /// Undeletes snapshots even if they are purged. It needs an admin and cluster version 12.
+    /// Undeletes snapshots even if they are purged. It needs an admin.
     pub(super) async fn undo_purges(
         &self,
         (client, review): (ClientId, &wire::SnapshotReview),
@@ -80,7 +78,7 @@ impl Operator {
         self.send_statements(statements).await
     }
 
-    /// Forgets originals, and gives their places to their replacements. It needs an admin and cluster version 11.
+    /// Forgets originals, and gives their places to their replacements. It needs an admin.
     #[env::boxed]
     pub async fn link_replacements(
         &self,
@@ -94,12 +92,6 @@ impl Operator {
             statements.push(statement);
         }
         self.send_statements(statements).await
-    }
-
-    /// Whether every orchestrator knows the links of replacements.
-    #[env::boxed]
-    pub async fn supports_replacements(&self) -> Result<bool, Failure> {
-        Ok(self.call(wire::GetVersions {}).await?.active >= Some(cluster_version::REPLACEMENTS))
     }
 
     /// The statement that follows those in `review`.
@@ -166,10 +158,6 @@ impl Operator {
         series: Option<SeriesId>,
         through: LeaseId,
     ) -> Result<(), Failure> {
-        if series.is_some() {
-            let what = "releasing the holds of one series";
-            self.link.require_cluster_version(&*self.env.clock, cluster_version::SEPARATE_JOBS, what).await?;
-        }
         let subject = Subject::ReleasedHolds(client);
         let records = self.authorized_records(self.records(vec![subject]).await?).await?;
         let earlier = match records.winner(&subject).map(Record::payload) {
@@ -216,24 +204,16 @@ impl Operator {
     }
 
     /// The space that a storage has used on each UTC day up to today, oldest first, for at most 400 days. It is empty
-    /// until the first backup or measurement at cluster version 6.
+    /// until the first backup or measurement.
     #[env::boxed]
     pub async fn usage_history(&self, repository: RepositoryId) -> Result<Vec<wire::UsageSample>, Failure> {
-        match self.call(wire::GetUsageHistory { repository }).await {
-            // An older orchestrator does not know the call.
-            Err(failure) if failure.code == Code::Invalid => Ok(Vec::new()),
-            answer => answer,
-        }
+        self.call(wire::GetUsageHistory { repository }).await
     }
 
-    /// The number of snapshot records that the ledger has, and has dropped, for a storage. None if the orchestrator is
-    /// too old to know the call.
+    /// The number of snapshot records that the ledger has, and has dropped, for a storage.
     #[env::boxed]
-    pub async fn record_counts(&self, repository: RepositoryId) -> Result<Option<wire::RecordCounts>, Failure> {
-        match self.call(wire::CountRecords { repository }).await {
-            Err(failure) if failure.code == Code::Invalid => Ok(None),
-            answer => answer.map(Some),
-        }
+    pub async fn record_counts(&self, repository: RepositoryId) -> Result<wire::RecordCounts, Failure> {
+        self.call(wire::CountRecords { repository }).await
     }
 
     /// The measured usage of each client in a storage.

@@ -11,7 +11,6 @@ use protocol::{
     failure::{Code, Failure},
     ids::{Hash, PublicKey},
     record::{Admin, Orchestrator, Payload, Record, StorageFlag, Version},
-    replicated::cluster_version,
     wire,
 };
 
@@ -36,7 +35,6 @@ impl Operator {
     #[env::boxed]
     pub async fn rotate_root(&self, root: &Signer, next_root: &Signer) -> Result<u64, Failure> {
         let roster = self.roster().await?;
-        let applied_before = self.highest_applied_index().await?;
         let mut number = roster.keyset_record.version().keyset;
         let was_rotated_by_earlier_attempt = *roster.keyset_record.author() == next_root.public();
         if !was_rotated_by_earlier_attempt {
@@ -52,7 +50,7 @@ impl Operator {
         let is_in_use =
             |payload: &Payload| matches!(payload, Payload::Storage(storage) if !storage.has_flag(StorageFlag::Removed));
         if self.records(Vec::new()).await?.iter().any(|record| is_in_use(record.payload())) {
-            self.await_backup_after(applied_before).await?;
+            self.await_ledger_backup().await?;
         }
         Ok(number)
     }
@@ -66,9 +64,6 @@ impl Operator {
         next_root: &Signer,
     ) -> Result<(), Failure> {
         self.check_root(root)?;
-        if self.call(wire::GetVersions {}).await?.active < Some(cluster_version::KEYS_CHANGE) {
-            return Err(Failure::invalid("not all orchestrators support root key rotation: upgrade nuthatch on them"));
-        }
         let mut records = self.trust().empty_record_set();
         let majority_records = self.records_from_majority(roster, Vec::new()).await?;
         records.insert_all(majority_records.into_iter().chain([roster.keyset_record.clone()]));

@@ -60,10 +60,7 @@ impl Operator {
         expect: ExpectedMarker,
     ) -> Result<Storage, Failure> {
         let cluster = ClusterId::of_root(&self.trust().root);
-        if storage.needs_new_orchestrators() {
-            self.require_new_orchestrators("this storage").await?;
-        }
-        let recorded = self.credential_to_record(&mut storage, credential).await?;
+        let recorded = storage.credential_to_record(credential);
         storage.repository = write_marker(&self.env, &cluster, &storage, credential, expect).await?;
         if expect == ExpectedMarker::AnyRepository {
             self.refuse_copy(&storage).await?;

@@ -21,8 +21,8 @@ const UNMATCHABLE_CHAR: char = '\0';
 pub enum PatternDialect {
     /// A line of an ignore file, read as git reads it. A pattern that git never matches is an error.
     Git,
-    /// A command-line option or a policy. It is valid exactly if release 0.1.0 accepts it, because clients of that
-    /// release compile the same policies: unbalanced braces are refused, and an unclosed `[` is literal.
+    /// A command-line option or a policy. Signed policies must keep their meaning, so this differs from git: unbalanced
+    /// braces are refused, and an unclosed `[` is literal.
     Option,
 }
 

@@ -166,19 +166,6 @@ async fn a_restored_file_has_the_chunks_of_its_snapshot_again() {
 }
 
 #[tokio::test]
-async fn under_older_orchestrators_chunks_stay_as_they_are() {
-    let mut server = Server::new(Trust::Trusting).await;
-    let mut piece_counts = Vec::new();
-    for may_split_chunks in [false, true, false] {
-        server.edit(1);
-        server.world.files.write(FILE, server.content.clone());
-        server.run(BackupRun { may_split_chunks, ..server.world.job(&["/src"]) }).await;
-        piece_counts.push(server.pieces().await.len());
-    }
-    assert!(piece_counts[0] < 50 && piece_counts[1] > 1000 && piece_counts[2] > 1000, "{piece_counts:?}");
-}
-
-#[tokio::test]
 async fn small_chunks_are_shared_only_among_trusting_members() {
     for trust in [Trust::Trusting, Trust::Untrusting] {
         let server = Server::with_split_file(trust).await;

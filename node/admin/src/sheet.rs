@@ -60,7 +60,7 @@ pub async fn run(args: SheetArgs, output: CommandOutput) -> Result<CommandExit, 
 }
 
 /// Carries out --page or --confirm, if one is given, and returns the text of its result.
-pub(crate) async fn save_or_confirm(
+async fn save_or_confirm(
     session: &OperatorSession,
     page: Option<&Path>,
     code: Option<&str>,

@@ -24,8 +24,8 @@ const LANES_MAX: u32 = 64;
 
 /// A passphrase, with the other spellings under which an existing key may be encrypted.
 ///
-/// Keyboards and editors encode `é` as one code point or as two, so new keys use Unicode normalisation form C. Release
-/// 0.1.0 used the bytes as they came, including a byte order mark, and its keys must keep opening.
+/// Keyboards and editors encode `é` as one code point or as two, so new keys use Unicode normalisation form C. The
+/// oldest keys used the bytes as they came, including a byte order mark, and must keep opening.
 #[derive(Clone)]
 pub struct Passphrase {
     normalized: Zeroizing<String>,
@@ -43,7 +43,7 @@ impl Passphrase {
 
     /// Takes the first line that is not blank from the content of a file. Returns `None` if there is no such line.
     pub fn from_file(bytes: &[u8]) -> io::Result<Option<Self>> {
-        // Release 0.1.0 took the first line without decoding it, so that spelling is tried too.
+        // The oldest keys come from the first line as it is, so that spelling is tried too.
         let raw = str::from_utf8(bytes).ok().and_then(|text| text.lines().next()).map(str::trim);
         let raw = raw.filter(|line| !line.is_empty());
         let text = match (text_file::decode(bytes), raw) {

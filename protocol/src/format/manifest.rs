@@ -234,7 +234,7 @@ impl Manifest {
         }
     }
 
-    /// The cluster time at which the backup's lease was granted. Releases before 0.4.0 did not record it.
+    /// The cluster time at which the backup's lease was granted. Old snapshots do not record it.
     pub fn lease_granted_at(&self) -> Option<UnixMillis> {
         self.more.read(WHAT, GRANTED_TAG).ok().flatten()
     }

@@ -136,7 +136,7 @@ impl Manifest {
         self.origin().map(|(_, not_stored)| NotStoredCounts { cloud_kept, ..not_stored }).unwrap_or_default()
     }
 
-    /// Whether the directories count their cloud-only entries, which they do not in snapshots before 0.4.0.
+    /// Whether the directories count their cloud-only entries, which they do not in old snapshots.
     pub fn locates_cloud_only(&self) -> bool {
         self.more.get(CLOUD_KEPT_TAG).is_some()
     }

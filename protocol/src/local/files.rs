@@ -18,17 +18,12 @@ use crate::{
 /// A request for a part of the caller's files. Variants may only be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileRequest {
-    /// Lists the machine's snapshots. The answer is a [`SnapshotList`]. It needs a quorum.
-    Snapshots,
+    /// Keeps the numbers of the later variants.
+    Unused0,
     /// Asks for the caller's part of a snapshot. The answer is an `Option<OwnExcerpt>`.
     Excerpt(SnapshotId),
-    /// Opens a node of one of the caller's directories. The answer is `Names`, without the entries of others.
-    Names {
-        /// The snapshots that the node belongs to.
-        source: SnapshotSource,
-        /// A masked reference from an excerpt or an earlier answer.
-        branch: Branch,
-    },
+    /// Keeps the numbers of the later variants.
+    Unused2,
     /// Fetches encrypted chunks. The answer is [`Chunks`].
     Chunks {
         /// The snapshots that the chunks belong to.
@@ -37,15 +32,14 @@ pub enum FileRequest {
         #[serde(deserialize_with = "at_most::<{ limits::LOCAL_CHUNKS_MAX }, _, _>")]
         ids: Vec<ChunkId>,
     },
-    /// Like `Names`, but the answer is [`OwnNames`]. Agents before 0.5.0 refuse it as invalid.
+    /// Opens a node of one of the caller's directories. The answer is [`OwnNames`], without the entries of others.
     OwnNames {
         /// The snapshots that the node belongs to.
         source: SnapshotSource,
         /// A masked reference from an excerpt or an earlier answer.
         branch: Branch,
     },
-    /// Like `Snapshots`, but it needs no quorum, and the answer is [`KnownSnapshots`]. Agents before 0.5.0 refuse it as
-    /// invalid.
+    /// Lists the machine's snapshots, also without a quorum. The answer is [`KnownSnapshots`].
     KnownSnapshots,
 }
 
@@ -122,16 +116,11 @@ mod tests {
         let node = ChunkRef { id: ChunkId([3; 32]), key: MessageKey([4; 32]), len: 5, under: Under::Own(6) };
         let branch = Branch { first: Blob(b"a".to_vec()), node };
         let requests = [
-            (FileRequest::Snapshots, vec![0]),
             (FileRequest::KnownSnapshots, vec![5]),
             (FileRequest::Excerpt(SnapshotId([7; 32])), [&[1][..], &[7; 32]].concat()),
             (
-                FileRequest::OwnNames { source: SOURCE, branch: branch.clone() },
+                FileRequest::OwnNames { source: SOURCE, branch },
                 [&[4][..], &source, &[1, b'a'], &[3; 32], &[4; 32], &[5, 0, 6]].concat(),
-            ),
-            (
-                FileRequest::Names { source: SOURCE, branch },
-                [&[2][..], &source, &[1, b'a'], &[3; 32], &[4; 32], &[5, 0, 6]].concat(),
             ),
             (FileRequest::Chunks { source: SOURCE, ids: vec![node.id] }, [&[3][..], &source, &[1], &[3; 32]].concat()),
         ];

@@ -100,6 +100,6 @@ pub enum Task {
     /// Report recent errors, encrypted to the order's author.
     Diagnose,
     /// Restore the order's `RestoreSource` into a new subdirectory of the directory that the client's configuration
-    /// names. Cluster version 6.
+    /// names.
     Restore,
 }

@@ -90,7 +90,7 @@ impl Revocation<ClientId> {
         self
     }
 
-    /// The time of the revocation. Programs before 0.7.0 do not state it.
+    /// The time of the revocation. Old revocations do not state it.
     pub fn at(&self) -> Option<UnixMillis> {
         self.more.read(WHAT, Self::AT).ok().flatten()
     }

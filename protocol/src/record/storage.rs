@@ -34,7 +34,7 @@ pub struct Storage {
     pub more: Extensions,
 }
 
-/// A property of a storage. The numbers are bits on the wire; 0.1.0 skips all of them.
+/// A property of a storage. The numbers are bits on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StorageFlag {
     /// Uploads omit `If-None-Match`, because the server rejects it.
@@ -68,7 +68,7 @@ impl Storage {
         self.flags() & flag as u64 != 0
     }
 
-    /// Sets or clears a property. A storage without any is encoded as 0.1.0 encodes it.
+    /// Sets or clears a property. A storage without any has no extension for them.
     pub fn set_flag(&mut self, flag: StorageFlag, is_set: bool) {
         match if is_set { self.flags() | flag as u64 } else { self.flags() & !(flag as u64) } {
             0 => self.more.remove(Self::FLAGS),
@@ -83,16 +83,6 @@ impl Storage {
             self.set_flag(StorageFlag::Role, true);
         }
         if self.has_flag(StorageFlag::Role) { StorageCredential::role() } else { used.clone() }
-    }
-
-    /// Whether a client of 0.1.0 cannot use it.
-    pub fn needs_new_clients(&self) -> bool {
-        self.has_flag(StorageFlag::NoCondition) || self.has_flag(StorageFlag::PlainHttp)
-    }
-
-    /// Whether an orchestrator of 0.1.0 would treat it wrongly.
-    pub fn needs_new_orchestrators(&self) -> bool {
-        self.flags() & !(StorageFlag::CopiesUnsigned as u64) != 0
     }
 }
 

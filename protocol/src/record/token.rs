@@ -30,7 +30,7 @@ pub struct TokenTerms {
     pub more: Extensions,
 }
 
-/// The additional terms of a recovery token (`crate::recovery_token`), which enrolls nobody. Cluster version 9.
+/// The additional terms of a recovery token (`crate::recovery_token`), which enrolls nobody.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryTerms {
     /// The client whose backups it is for.

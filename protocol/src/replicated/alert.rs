@@ -84,7 +84,7 @@ pub enum AlertChange {
     },
     /// Deletes a resolved alert.
     Forget(Hash),
-    /// Records that a target has received a weekly report. Cluster version 9.
+    /// Records that a target has received a weekly report.
     ReportSent {
         /// The id of the target's record.
         target: Hash,

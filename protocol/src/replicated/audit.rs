@@ -22,9 +22,9 @@ pub struct AuditEntry {
     pub act: Act,
 }
 
-/// A change in who can read one client's backups, for which no admin signs a record. Cluster version 11.
+/// A change in who can read one client's backups, for which no admin signs a record.
 ///
-/// It is the subject of an [`Act::Signed`], because older programs can list an unknown subject, but not an unknown act.
+/// It is the subject of an [`Act::Signed`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum AccessChange {
     /// The share whose guest key starts with these bytes was created or extended, and expires at this time.
@@ -90,7 +90,7 @@ pub enum Act {
         /// Whether it has a new kit, too.
         new_kit: bool,
     },
-    /// A person has changed the marks of snapshots. Cluster version 5.
+    /// A person has changed the marks of snapshots.
     DispositionChanged {
         /// The person's name.
         by: String,
@@ -103,7 +103,7 @@ pub enum Act {
         /// The number of snapshots.
         snapshots: u64,
     },
-    /// An admin has started, scheduled or stopped pruning. Cluster version 5.
+    /// An admin has started, scheduled or stopped pruning.
     Pruning {
         /// The admin's name.
         by: String,

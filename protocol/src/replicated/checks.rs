@@ -17,7 +17,7 @@ impl Cause {
 pub struct PassedCheck {
     /// Its start time.
     pub at: UnixMillis,
-    /// The data that it read. Clients before 0.4.0 do not report that.
+    /// The data that it read. An old report does not say.
     pub scope: Option<CheckScope>,
 }
 
@@ -30,8 +30,7 @@ pub struct CheckScope {
     pub is_copy: bool,
     /// The bytes of file data that were downloaded and decrypted for verification.
     pub bytes_read: u64,
-    /// The bytes of file data in the machine's snapshots. Duplicates count once. A client of 0.4.0 counts only its
-    /// newest snapshot.
+    /// The bytes of file data in the machine's snapshots. Duplicates count once.
     pub bytes_total: u64,
     /// The number of files that were restored and compared.
     pub files_restored: u64,
@@ -75,7 +74,7 @@ fn is_location_name(name: &str) -> bool {
 }
 
 impl ClientReport {
-    /// The last passed check of each location, newest first. For a client before 0.4.0, that is its last verification
+    /// The last passed check of each location, newest first. In an old report, that is the last verification
     /// or test restore if it has passed.
     pub fn passed_checks(&self) -> Vec<PassedCheck> {
         let Some(mut checks) = self.claimed_checks.clone() else {
@@ -104,12 +103,7 @@ impl ClientReport {
 impl ClientStatus {
     /// The client's last passed check of each location, newest first.
     pub fn passed_checks(&self) -> Vec<PassedCheck> {
-        if let Some(checks) = &self.kept_checks {
-            return checks.clone();
-        }
-        // An older orchestrator only passes the client's report on.
-        let report = self.health.as_ref().and_then(|health| health.report.as_ref());
-        report.map(|(_, report)| report.passed_checks()).unwrap_or_default()
+        self.kept_checks.clone().unwrap_or_default()
     }
 
     /// The client's last passed check.
@@ -119,7 +113,7 @@ impl ClientStatus {
 }
 
 impl OrderAnswer {
-    /// The share of the data that an order to verify has read. Clients before 0.4.0 do not report it.
+    /// The share of the data that an order to verify has read. An old answer does not have it.
     ///
     /// An answer has no extensions, and an order misses no scheduled runs, so `missed` holds the share plus one.
     pub fn share_read(&self) -> Option<ShareRead> {

@@ -126,7 +126,7 @@ pub struct Enrollment {
 impl Enrollment {
     /// The empty extension by which the answer to `Redeem` says that another client has the same name.
     pub const NAME_IN_USE: u32 = 2;
-    /// The empty extension of a personal machine that was in escrow as the company's. Cluster version 11.
+    /// The empty extension of a personal machine that was in escrow as the company's.
     pub const WAS_COMPANY: u32 = 4;
 }
 

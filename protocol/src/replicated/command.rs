@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AlertChange, Attest, ClientReport, Clones, Comparison, CopyRequest, CopyStep, Enrollment, Expiry, Extent, Findings,
-    Lease, LedgerBackup, Measurement, Presence, PruneStep, Publication, Suspect, cluster_version, ledger::Item,
+    Lease, LedgerBackup, Measurement, Presence, PruneStep, Publication, Suspect, ledger::Item,
 };
 use crate::{
     codec::{self, blob::Blob},
@@ -126,7 +126,7 @@ pub enum Command {
         #[serde(deserialize_with = "codec::at_most::<{ limits::ROSTER_MAX }, _, _>")]
         statements: Vec<Signed>,
     },
-    /// Notes that the ledger was backed up. Cluster version 2.
+    /// Notes that the ledger was backed up.
     NoteBackup {
         /// The backup.
         backup: LedgerBackup,
@@ -175,85 +175,85 @@ pub enum Command {
         /// The result of the check.
         attest: Attest,
     },
-    /// Stores a client's key ring and custody state. Cluster version 3.
+    /// Stores a client's key ring and custody state.
     DepositKeyRing {
         /// A `Deposition`, signed by the client's commit key.
         deposition: Signed,
     },
-    /// Replaces a client's keys. Cluster version 3.
+    /// Replaces a client's keys.
     ReplaceKeys {
         /// A `Succession`, signed by the client's recovery kit.
         succession: Signed,
     },
-    /// Commits the secrets of a domain's next generation, unless its number is taken. Cluster version 3.
+    /// Commits the secrets of a domain's next generation, unless its number is taken.
     RotateSecrets {
         /// `AdminSecrets`, signed by an admin.
         secrets: SignedRecord,
     },
-    /// Begins, renews or ends a share. Cluster version 3.
+    /// Begins, renews or ends a share.
     UpdateShare {
         /// An `Offer`, signed by the client's commit key.
         offer: Signed,
     },
-    /// Wraps a command from a client whose keys were replaced. Only its current keys are accepted. Cluster version 4.
+    /// Wraps a command from a client whose keys were replaced. Only its current keys are accepted.
     UseKeyCertificate {
         /// The number of their key certificate.
         certificate_number: u64,
         /// A command that has a `caller`, encoded.
         command: Blob,
     },
-    /// Replaces the policy index, unless it was changed concurrently. Cluster version 4.
+    /// Replaces the policy index, unless it was changed concurrently.
     AmendPolicies {
         /// The hash of the last committed index record, if there is one.
         after: Option<Hash>,
         /// A `PolicyIndex`, signed by an admin.
         index: SignedRecord,
     },
-    /// Stores a client's report of its runs. Cluster version 4.
+    /// Stores a client's report of its runs.
     RecordRuns {
         /// The client.
         client: ClientId,
         /// Its report.
         report: Box<ClientReport>,
     },
-    /// Keeps an order until it has expired. Cluster version 4.
+    /// Keeps an order until it has expired.
     AddOrder {
         /// The `Order`.
         order: SignedRecord,
         /// The `Person` that has signed it, unless an admin has.
         person: Option<SignedRecord>,
     },
-    /// Opens and resolves alerts, and records their notifications. Cluster version 4.
+    /// Opens and resolves alerts, and records their notifications.
     UpdateAlerts {
         /// The changes, which are applied in order.
         #[serde(deserialize_with = "codec::at_most::<{ limits::ALERT_CHANGES_MAX }, _, _>")]
         changes: Vec<AlertChange>,
     },
-    /// Forgets, undeletes, pins or unpins snapshots. Cluster version 5.
+    /// Forgets, undeletes, pins or unpins snapshots.
     MarkSnapshots {
         /// A `DispositionStatement`.
         statement: Signed,
         /// The `Person` that has signed it, unless an admin has.
         person: Option<SignedRecord>,
     },
-    /// Applies the retention policy. Cluster version 5.
+    /// Applies the retention policy.
     ExpireSnapshots {
         /// The result of its evaluation.
         expiry: Expiry,
     },
-    /// Starts, schedules or stops pruning. Cluster version 5.
+    /// Starts, schedules or stops pruning.
     OrderPrune {
         /// A `PruneStatement`, signed by an admin.
         statement: Signed,
     },
-    /// Begins a prune run or takes over its batch. The earlier run and the publisher's claim end. Cluster version 5.
+    /// Begins a prune run or takes over its batch. The earlier run and the publisher's claim end.
     BeginPrune {
         /// The repository.
         repository: RepositoryId,
         /// The domain.
         domain: DomainId,
     },
-    /// Takes one step of a prune run. Cluster version 5.
+    /// Takes one step of a prune run.
     Prune {
         /// The repository.
         repository: RepositoryId,
@@ -264,7 +264,7 @@ pub enum Command {
         /// The step.
         step: PruneStep,
     },
-    /// Records how much space is used. Cluster version 5.
+    /// Records how much space is used.
     RecordUsage {
         /// The repository.
         repository: RepositoryId,
@@ -273,7 +273,7 @@ pub enum Command {
         /// The figures.
         measurement: Measurement,
     },
-    /// Records that all packs of a pruned domain were indexed again. Cluster version 5.
+    /// Records that all packs of a pruned domain were indexed again.
     Reindexed {
         /// The repository.
         repository: RepositoryId,
@@ -287,7 +287,7 @@ pub enum Command {
         #[serde(deserialize_with = "codec::at_most::<{ limits::MARKS_AT_ONCE }, _, _>")]
         segments: Vec<ObjectName>,
     },
-    /// A `Commit` whose object is marked as an import. Cluster version 6.
+    /// A `Commit` whose object is marked as an import.
     CommitImport {
         /// The client.
         client: ClientId,
@@ -296,7 +296,7 @@ pub enum Command {
         /// The original time that the object states.
         original: UnixMillis,
     },
-    /// Records the extent of a snapshot, unless it is known. Level 7.
+    /// Records the extent of a snapshot, unless it is known.
     RecordExtent {
         /// The client.
         client: ClientId,
@@ -307,7 +307,7 @@ pub enum Command {
         /// Its extent.
         extent: Extent,
     },
-    /// Requests a run in a location. Cluster version 8.
+    /// Requests a run in a location.
     RequestCopy {
         /// The repository.
         repository: RepositoryId,
@@ -316,14 +316,14 @@ pub enum Command {
         /// The work besides the round.
         request: CopyRequest,
     },
-    /// Takes over the work on a location, and fences the previous leader. Cluster version 8.
+    /// Takes over the work on a location, and fences the previous leader.
     ClaimLocation {
         /// The repository.
         repository: RepositoryId,
         /// The location.
         slot: Slot,
     },
-    /// Reports on the work in a location. Cluster version 8.
+    /// Reports on the work in a location.
     Copy {
         /// The repository.
         repository: RepositoryId,
@@ -334,21 +334,21 @@ pub enum Command {
         /// The report.
         step: CopyStep,
     },
-    /// Replaces a client's keys and recovery kit with an admin's approval. Cluster version 9.
+    /// Replaces a client's keys and recovery kit with an admin's approval.
     ReplaceKeysByToken {
         /// The terms of a recovery token, signed by an admin.
         terms: SignedRecord,
         /// A `Succession`, signed by the token's key.
         succession: Signed,
     },
-    /// Lets a TLS key read a client's snapshots. Cluster version 9.
+    /// Lets a TLS key read a client's snapshots.
     AdmitReader {
         /// A `reader::Admission`, signed by the client's recovery kit or by a recovery token.
         admission: Signed,
         /// The terms of that token, signed by an admin.
         terms: Option<SignedRecord>,
     },
-    /// A `RecordExtent` that also records what the snapshot lacks of earlier ones. Cluster version 9.
+    /// A `RecordExtent` that also records what the snapshot lacks of earlier ones.
     RecordComparison {
         /// The client.
         client: ClientId,
@@ -361,7 +361,7 @@ pub enum Command {
         /// Its comparison with earlier snapshots.
         comparison: Comparison,
     },
-    /// A `RecordComparison` that also adds findings to the snapshot's record. Cluster version 10.
+    /// A `RecordComparison` that also adds findings to the snapshot's record.
     RecordFindings {
         /// The client.
         client: ClientId,
@@ -379,8 +379,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// The client that requested the command, if only its connection authorizes the request. From cluster version 4 on,
-    /// the command counts as made with the client's first keys unless `UseKeyCertificate` wraps it.
+    /// The client that requested the command, if only its connection authorizes the request. The command counts
+    /// as made with the client's first keys unless `UseKeyCertificate` wraps it.
     pub fn caller(&self) -> Option<ClientId> {
         match self {
             Self::GrantLease { client, .. }
@@ -391,50 +391,6 @@ impl Command {
             | Self::StoreKeeperKey { client, .. }
             | Self::RecordRuns { client, .. } => Some(*client),
             _ => None,
-        }
-    }
-
-    /// The lowest cluster version that allows this command. The arms for `ImportItems` go from the highest version
-    /// down, because its newest kind of item decides.
-    pub fn min_cluster_version(&self) -> u8 {
-        match self {
-            Self::Prune { step: PruneStep::Drop { .. }, .. } => cluster_version::FLOORS,
-            Self::ImportItems { items, .. } if items.iter().any(Item::is_about_recovery) => cluster_version::JOBS,
-            Self::ImportItems { items, .. } if items.iter().any(Item::is_about_dropped_records) => {
-                cluster_version::FLOORS
-            }
-            Self::NoteBackup { .. } => cluster_version::BACKUPS_NOTED,
-            Self::DepositKeyRing { .. }
-            | Self::ReplaceKeys { .. }
-            | Self::RotateSecrets { .. }
-            | Self::UpdateShare { .. } => cluster_version::KEYS_CHANGE,
-            Self::MarkSnapshots { .. }
-            | Self::ExpireSnapshots { .. }
-            | Self::OrderPrune { .. }
-            | Self::BeginPrune { .. }
-            | Self::Prune { .. }
-            | Self::RecordUsage { .. }
-            | Self::Reindexed { .. } => cluster_version::RETENTION,
-            Self::RequestCopy { .. } | Self::ClaimLocation { .. } => cluster_version::COPIES,
-            Self::Copy { step, .. } => step.min_cluster_version(),
-            Self::ReplaceKeysByToken { .. } | Self::AdmitReader { .. } => cluster_version::RECOVERY,
-            Self::RecordFindings { .. } => cluster_version::FINDINGS,
-            Self::RecordComparison { .. } => cluster_version::COMPARISONS,
-            Self::UpdateAlerts { changes } if changes.iter().any(AlertChange::is_about_report) => {
-                cluster_version::RECOVERY
-            }
-            Self::RecordExtent { .. } => cluster_version::HOLDS,
-            Self::CommitImport { .. } => cluster_version::HISTORY,
-            Self::ImportItems { items, .. } if items.iter().any(Item::is_imported_snapshot) => cluster_version::HISTORY,
-            Self::ImportItems { items, .. } if items.iter().any(Item::is_about_retention) => cluster_version::RETENTION,
-            Self::ImportItems { items, .. } if items.iter().any(Item::is_about_keys) => cluster_version::KEYS_CHANGE,
-            Self::UseKeyCertificate { .. }
-            | Self::AmendPolicies { .. }
-            | Self::RecordRuns { .. }
-            | Self::AddOrder { .. }
-            | Self::UpdateAlerts { .. } => cluster_version::FLEET,
-            Self::RaiseVersion { level, .. } => *level,
-            _ => cluster_version::FIRST,
         }
     }
 }
@@ -491,7 +447,7 @@ pub enum Applied {
     Rotated(SignedRecord),
     /// The share is updated, or already was.
     ShareUpdated,
-    /// The ledger has applied a command of cluster version 4 or later that has no other result.
+    /// The ledger has applied a command that has no other result.
     Noted,
     /// The number of the request for a run in a location.
     CopyRequested(u64),

@@ -1,4 +1,4 @@
-//! The ledger's state of each location of a storage, and the steps that change it. Cluster version 8.
+//! The ledger's state of each location of a storage, and the steps that change it.
 //!
 //! Invariant: only listings say what a location has. The state names just the few objects that it is known to lack.
 
@@ -231,30 +231,20 @@ pub enum CopyStep {
         /// Its error, if it failed.
         error: Option<String>,
     },
-    /// Objects were found corrupt in a copy, and were not repaired. Cluster version 10.
+    /// Objects were found corrupt in a copy, and were not repaired.
     Corrupt {
         /// The copy. The primary's repairs read copies too.
         slot: Slot,
         /// The objects.
         objects: Vec<ObjectKey>,
     },
-    /// The copy's damage was checked. Cluster version 10.
+    /// The copy's damage was checked.
     Checked {
         /// The result, in which no object is unchecked.
         damage: Box<CopyDamage>,
         /// The objects that were unchecked when the check began.
         examined: Vec<ObjectKey>,
     },
-    /// The copy has returned backups that the cluster does not list. Cluster version 10.
+    /// The copy has returned backups that the cluster does not list.
     Returned(ReturnedBackups),
-}
-
-impl CopyStep {
-    /// The lowest cluster version that allows this step.
-    pub fn min_cluster_version(&self) -> u8 {
-        match self {
-            Self::Corrupt { .. } | Self::Checked { .. } | Self::Returned(_) => super::cluster_version::COPY_DAMAGE,
-            _ => super::cluster_version::COPIES,
-        }
-    }
 }

@@ -1,4 +1,4 @@
-//! The ledger's record of what a copy lacks, which is normally nothing. Cluster version 10.
+//! The ledger's record of what a copy lacks, which is normally nothing.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Floors, which stand in for the records that the ledger has dropped. Cluster version 9.
+//! Floors, which stand in for the records that the ledger has dropped.
 
 use serde::{Deserialize, Serialize};
 

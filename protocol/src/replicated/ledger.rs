@@ -100,11 +100,11 @@ pub enum Item {
         /// The time on the clocks.
         clock: UnixMillis,
     },
-    /// An entry of a client's key history. They come oldest first. Cluster version 3.
+    /// An entry of a client's key history. They come oldest first.
     Tenure(ClientId, Tenure),
-    /// The state of a client's recovery kit and escrow. Cluster version 3.
+    /// The state of a client's recovery kit and escrow.
     Custody(ClientId, Custody),
-    /// The disposition of a snapshot that was named before. Cluster version 5.
+    /// The disposition of a snapshot that was named before.
     Disposition {
         /// Its client.
         client: ClientId,
@@ -115,7 +115,7 @@ pub enum Item {
         /// The disposition.
         disposition: Disposition,
     },
-    /// A domain from which data may have been deleted. Cluster version 5.
+    /// A domain from which data may have been deleted.
     Pruned {
         /// The repository.
         repository: RepositoryId,
@@ -124,7 +124,7 @@ pub enum Item {
         /// Whether its packs have to be indexed again.
         reindex: bool,
     },
-    /// The floor of a chain whose snapshots were named before. Cluster version 9.
+    /// The floor of a chain whose snapshots were named before.
     Floor {
         /// The client.
         client: ClientId,
@@ -133,7 +133,7 @@ pub enum Item {
         /// The floor.
         floor: Floor,
     },
-    /// The summary of a series in such a chain. Cluster version 9.
+    /// The summary of a series in such a chain.
     Summary {
         /// The client.
         client: ClientId,
@@ -142,33 +142,8 @@ pub enum Item {
         /// The summary.
         summary: SeriesSummary,
     },
-    /// A client whose retention pauses after the rebuild, because of a recovery, a share or clones. Cluster version 10.
+    /// A client whose retention pauses after the rebuild, because of a recovery, a share or clones.
     Recovered(ClientId),
-}
-
-impl Item {
-    pub(super) fn is_about_keys(&self) -> bool {
-        matches!(self, Self::Tenure(..) | Self::Custody(..))
-    }
-
-    /// Whether it needs cluster version 5.
-    pub fn is_about_retention(&self) -> bool {
-        matches!(self, Self::Disposition { .. } | Self::Pruned { .. })
-    }
-
-    /// Whether it needs cluster version 9.
-    pub fn is_about_dropped_records(&self) -> bool {
-        matches!(self, Self::Floor { .. } | Self::Summary { .. })
-    }
-
-    pub(super) fn is_about_recovery(&self) -> bool {
-        matches!(self, Self::Recovered(_))
-    }
-
-    /// Whether it needs cluster version 6.
-    pub fn is_imported_snapshot(&self) -> bool {
-        matches!(self, Self::Snapshot(snapshot) if snapshot.original_time().is_some())
-    }
 }
 
 /// A ledger backup that was written to a storage.

@@ -138,7 +138,7 @@ pub enum PruneStep {
     },
     /// Reports how far the run has come.
     Progress(PruneProgress),
-    /// Drops the records of old purged snapshots, except those that the ledger still needs. Cluster version 9.
+    /// Drops the records of old purged snapshots, except those that the ledger still needs.
     Drop {
         /// Their client.
         client: ClientId,

@@ -108,11 +108,11 @@ pub struct DispositionStatement {
 
 impl DispositionStatement {
     const WHAT: &str = "statement about snapshots";
-    /// The critical extension with the replacements of the first snapshots. Cluster version 11.
+    /// The critical extension with the replacements of the first snapshots.
     const REPLACEMENTS: u32 = 1;
     /// The extension with the time at which the signer gave up all backups of the client.
     const GIVES_UP_ALL: u32 = 2;
-    /// The empty, critical extension that lets an undelete bring back purged snapshots. Cluster version 12.
+    /// The empty, critical extension that lets an undelete bring back purged snapshots.
     const UNDOES_PURGES: u32 = 3;
     /// The extension with the time at which the signer gave up all backups of one job, and that job.
     const GIVES_UP_JOB: u32 = 4;
@@ -234,7 +234,7 @@ impl TreeSize {
     }
 }
 
-/// The data of earlier snapshots of its series that a snapshot lacks, as an orchestrator measured it. Level 9.
+/// The data of earlier snapshots of its series that a snapshot lacks, as an orchestrator measured it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Comparison {
     /// The generation of the domain when it was measured.
@@ -343,7 +343,7 @@ impl Excluded {
     }
 }
 
-/// The facts that an orchestrator establishes when it measures a snapshot. Nothing changes them later. Level 10.
+/// The facts that an orchestrator establishes when it measures a snapshot. Nothing changes them later.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Findings {
     /// The part of the client's statement that the signed policies and the measured loss bear out.
@@ -364,9 +364,8 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// A reserved digest in `mounted`. The first backup of a series that has it says that only the default exclusions
-    /// of release 0.4.0 make it smaller than its predecessor. All later backups have it too, so older orchestrators
-    /// take it for a disk that was added.
+    /// A reserved digest in `mounted`. The first backup of a series that has it says that only the corrected default
+    /// exclusions make it smaller than its predecessor. All later backups have it too, so that it is never missed.
     pub const CORRECTED_DEFAULTS: u64 = 0;
     /// As [`Self::CORRECTED_DEFAULTS`], for the online copies of release 0.9.0. They leave out a database's old log, or
     /// replace its tables by a dump.

@@ -36,15 +36,15 @@ pub struct SnapshotRecord {
 impl SnapshotRecord {
     /// The extension, empty, that a pinned snapshot has in the answer to `ListSnapshots`.
     pub const PINNED: u32 = 2;
-    /// The extension that marks an imported snapshot and holds its original time. Cluster version 6.
+    /// The extension that marks an imported snapshot and holds its original time.
     const IMPORTED: u32 = 4;
     /// The extension, empty, that a snapshot which a hold keeps has in the answer to `ListSnapshots`.
     pub const HELD: u32 = 60;
     /// The extension, empty, that a snapshot has in that answer if an admin has released the holds that it causes.
     pub const LOSS_CONFIRMED: u32 = 62;
-    /// The extension that holds the `Findings`, unless there are none. Cluster version 10.
+    /// The extension that holds the `Findings`, unless there are none.
     const FINDINGS: u32 = 64;
-    /// The extension that holds the sequence number of the snapshot that this one replaces. Cluster version 11.
+    /// The extension that holds the sequence number of the snapshot that this one replaces.
     const REPLACES: u32 = 66;
     /// The extension, empty, that the import of a pinned snapshot has in the preview of its acceptance.
     pub const PIN_REQUESTED: u32 = 68;

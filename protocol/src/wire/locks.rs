@@ -1,4 +1,4 @@
-//! The call and the answers about renewed Object Lock. Cluster version 10.
+//! The call and the answers about renewed Object Lock.
 
 use serde::{Deserialize, Serialize};
 

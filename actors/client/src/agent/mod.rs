@@ -233,7 +233,7 @@ fn key_record_versions(client: &Client) -> (u64, Option<Version>) {
 }
 
 /// Watches for changes until a call fails. Returns the delay before the next fetch: short if the orchestrator went
-/// offline, and the full `refresh_interval` if it refuses `Watch` or is too old to support it.
+/// offline, and the full `refresh_interval` if it refuses `Watch`.
 async fn watch_configuration(
     env: &Env,
     client: &mut Client,

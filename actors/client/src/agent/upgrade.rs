@@ -97,7 +97,6 @@ impl Upgrader {
             settings_hash: terms,
             delay,
             last_backup_at,
-            has_hybrid_key: state::HYBRID_ESCROW.load(&*env.disk).is_some(),
         };
         let is_due = update_state(env, |upgrades| upgrades.plan(goal, env.clock.now())).await?;
         if !is_due {

@@ -9,7 +9,7 @@ use env::installer::UpgradeCandidate;
 use protocol::{crypto::sign::Signer, release::ReleaseFile};
 
 use super::*;
-use crate::tests::{Machine, START, signed_policy};
+use crate::tests::{Machine, signed_policy};
 
 const VERSION: &str = "99.0.0";
 const PROGRAM_HASH: Hash = Hash([7; 32]);
@@ -111,33 +111,4 @@ async fn owner_decides_on_upgrades_and_only_a_company_allows_them_by_default() {
         client.save_consent(control::escrow::EscrowConsent { ownership, escrow: None }).await.unwrap();
         assert_eq!(attempt(&machine, good_installer(), allowed).await, cause);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn upgrade_from_a_release_without_hybrid_keys_is_not_undone_once_the_machine_has_one() {
-    let machine = Machine::new();
-    let env = &machine.env;
-    let own_version = version_of(AGENT).unwrap();
-    let earlier = Version::new(0, 7, 0);
-    let goal = UpgradeGoal {
-        running_version: &earlier,
-        target_version: Some(&own_version),
-        settings_hash: Hash([0; 32]),
-        delay: Duration::ZERO,
-        last_backup_at: None,
-        has_hybrid_key: false,
-    };
-    let install = |upgrades: &mut UpgradeState| {
-        assert!(upgrades.plan(goal, START));
-        upgrades.begin_probation(&earlier, START);
-        upgrades.record_start(&own_version, START)
-    };
-    assert_eq!(update_state(env, install).await, Some(StartupState::OnProbation));
-
-    let policy = signed_policy(&["upgrade=0.7.0"]);
-    let values = policy.layers.resolve().values();
-    let upgrader = Upgrader { installer: Arc::new(good_installer()), allowed: Some(true) };
-    assert!(upgrader.due_attempt(env, &policy, &values).await.is_some());
-    state::HYBRID_ESCROW.write(&*env.disk, &Machine::configuration(&[]).domain).unwrap();
-    assert!(upgrader.due_attempt(env, &policy, &values).await.is_none());
 }

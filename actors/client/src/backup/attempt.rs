@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use protocol::{replicated::cluster_version, time::UnixMillis};
+use protocol::time::UnixMillis;
 use repo::{BackupOutcome, CancellationToken, DamagedObjects, RepoError, RepoErrorKind, RunProgress};
 
 use super::{
@@ -34,10 +34,6 @@ impl Client {
         let env = self.env.clone();
         let started = env.clock.now();
         let is_import = request.import_origin().is_some();
-        if is_import {
-            // An older orchestrator would take the import for a new backup, and retention would expire its history.
-            self.link.require_cluster_version(&*env.clock, cluster_version::HISTORY, "an import").await?;
-        }
         if snapshots.host_files.is_none() {
             disk_layout::record_if_whole_system(&env, &request, &progress, &cancel).await;
         }

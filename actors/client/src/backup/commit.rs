@@ -4,11 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use actors_net::AGENT;
 use env::Files;
-use protocol::{
-    format::keys::KeeperKey,
-    replicated::{Lease, cluster_version},
-    wire,
-};
+use protocol::{format::keys::KeeperKey, replicated::Lease, wire};
 use repo::{BackupCheckpoint, BackupOutcome, BackupRun, CancellationToken, RepoContext, RepoError, RepoErrorKind};
 
 use super::{LeasedBackup, RETRY_DELAY, parts::PartTotals};
@@ -121,19 +117,12 @@ impl LeasedBackup<'_> {
             started_at: self.started_at,
             memory_bytes: request.limits.memory_bytes,
             parallel_uploads: request.limits.transfers,
-            may_split_chunks: lease.parent.is_some() && self.can_cluster_count_split_chunks().await,
             uncommitted_packs: self.journal.adoptable_packs(lease).await,
             journal: Arc::new(self.journal.clone()),
             end_part: CancellationToken::new(),
             part_bytes_max: parts.part_bytes(),
             cancel: self.cancel.clone(),
         }
-    }
-
-    /// Without an answer, changed chunks stay whole for one more backup.
-    async fn can_cluster_count_split_chunks(&self) -> bool {
-        let versions = self.client.link.call(wire::GetVersions {}).await;
-        versions.is_ok_and(|versions| versions.active >= Some(cluster_version::SPLIT_CHUNKS))
     }
 
     /// Prevents a commit that may rely on lost objects. The next lease lists them as suspect, and the backup is checked

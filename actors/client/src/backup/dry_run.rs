@@ -105,10 +105,6 @@ impl Client {
         if values.quota.or(values.domain_quota).is_none() {
             return Ok(());
         }
-        if configuration.storage.needs_new_clients() {
-            // The orchestrators know this program's version only from a report.
-            self.send_status_report().await?;
-        }
         match self.link.call(self.lease_request(configuration, series, Some(LEASE_BEFORE_ALL))).await {
             Ok(lease) => Ok(self.link.call(wire::Close { lease: lease.id }).await?),
             Err(failure) if matches!(failure.code, Code::Superseded | Code::Fenced) => Ok(()),

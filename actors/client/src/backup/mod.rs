@@ -106,8 +106,6 @@ struct LeaseChain {
     stall_timer: StallTimer,
     restarts_for_damage: u32,
     restarts_for_prunes: u32,
-    /// Whether a lease may be refused only because the orchestrators do not know this program's version.
-    may_seem_outdated: bool,
 }
 
 impl LeasedBackup<'_> {
@@ -122,7 +120,6 @@ impl LeasedBackup<'_> {
             stall_timer: StallTimer::default(),
             restarts_for_damage: 0,
             restarts_for_prunes: 0,
-            may_seem_outdated: self.configuration.storage.needs_new_clients(),
         };
         loop {
             let lease = self.acquire_lease(&mut chain).await?;
@@ -181,11 +178,6 @@ impl LeasedBackup<'_> {
                     chain.last_lease = None;
                     chain.restarts_for_prunes += 1;
                     self.restart_walk(chain);
-                }
-                // The orchestrators know this program's version only from a report.
-                Err(error) if error.kind == RepoErrorKind::Denied && chain.may_seem_outdated => {
-                    chain.may_seem_outdated = false;
-                    self.retry(|| self.client.send_status_report()).await?;
                 }
                 lease => return lease,
             }

@@ -143,7 +143,7 @@ impl Client {
         objects.check_reachable(&ObjectPrefix::Snapshot(self.enrollment.client).object(absent)).await
     }
 
-    /// Whether the storage is known to refuse backups. Orchestrators before 0.5.0 do not say.
+    /// Whether the storage is known to refuse backups.
     async fn is_storage_full(&self, configuration: &ClientConfiguration) -> bool {
         let Ok(page) = self.link.call(wire::ListClients { after: None }).await else { return false };
         let health = page.items.into_iter().next().and_then(|client| client.health).unwrap_or_default();

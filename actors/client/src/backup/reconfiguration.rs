@@ -50,7 +50,7 @@ impl LeasedBackup<'_> {
                 Some(current)
             }
             Err(failure) if failure.code == Code::Retry => None,
-            // The orchestrator is too old for the call.
+            // Asking again at once would only get the same refusal.
             Err(_) => {
                 self.client.env.clock.sleep(LEASE_CHECK_INTERVAL).await;
                 self.current_configuration().await

@@ -9,7 +9,6 @@ use actors_net::{ClusterLink, tasks::TaskGroup};
 use control::pace::RateWindow;
 use env::{Env, disk::DiskLockGuard};
 use protocol::{
-    failure::Code,
     ids::ClientId,
     wire::{ReportProgress, RunningBackup},
 };
@@ -105,9 +104,7 @@ async fn sample_progress(env: Env, progress: Arc<RunProgress>, samples: watch::S
 async fn report_samples(link: ClusterLink, client: ClientId, mut samples: watch::Receiver<RunningBackup>) {
     while samples.changed().await.is_ok() {
         let backups = vec![(client, *samples.borrow_and_update())];
-        // An older orchestrator does not know the call.
-        if link.call(ReportProgress { backups }).await.is_err_and(|failure| failure.code == Code::Invalid) {
-            return;
-        }
+        // Progress is only for display, and the next sample replaces one that was lost.
+        let _ = link.call(ReportProgress { backups }).await;
     }
 }

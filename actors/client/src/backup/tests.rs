@@ -113,7 +113,6 @@ async fn failed_part_is_repeated_only_after_a_lost_lease_or_a_bounded_number_of_
             stall_timer: StallTimer::default(),
             restarts_for_damage,
             restarts_for_prunes: 0,
-            may_seem_outdated: false,
         };
         let error = RepoError::new(kind, "the part has failed");
         let handled = Box::pin(backup.handle_failed_part(error, &lease, false, &mut chain)).await;

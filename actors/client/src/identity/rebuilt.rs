@@ -39,9 +39,9 @@ pub async fn accept(env: &Env, address: &str) -> Result<AcceptedRebuild, Failure
     if after.keyset_floor <= before.keyset_floor && !is_unchanged {
         return Err(Failure::denied(format!(
             "this orchestrator has keyset {}, but this machine has seen keyset {}, so nothing shows a later rebuild. \
-             It is lagging or compromised, unless the cluster was rebuilt twice from the same backup or by release \
-             0.4.0 or earlier. If an admin confirms that, make sure that you have this machine's recovery kit, stop \
-             its agent, move its data directory aside, and run `nuthatch recover --orchestrator HOST:PORT`",
+             It is lagging or compromised, unless the cluster was rebuilt twice from the same backup. If an admin \
+             confirms that, make sure that you have this machine's recovery kit, stop its agent, move its data \
+             directory aside, and run `nuthatch recover --orchestrator HOST:PORT`",
             after.keyset_floor, before.keyset_floor
         )));
     }

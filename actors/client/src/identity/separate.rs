@@ -71,7 +71,7 @@ impl Client {
 
 /// Removes the files that vouch for the former client's snapshots. They say nothing about a client that has none yet.
 fn remove_former_results(disk: &dyn Disk) {
-    for name in [state::CHECKS.name, state::LAST_COMPLETE.name, state::ASSESSMENT.name, state::CONCERN.name] {
+    for name in [state::CHECKS.name, state::LAST_COMPLETE.name, state::ASSESSMENT.name] {
         if let Err(error) = disk.remove(name) {
             tracing::warn!(%error, "cannot remove the file {name}, which describes the former client's backups");
         }

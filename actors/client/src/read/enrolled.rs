@@ -145,7 +145,7 @@ impl SnapshotReader for Client {
     }
 
     async fn attests(&self) -> Vec<ClientAttest> {
-        // An outdated orchestrator cannot answer, and the listing is useful without attestations.
+        // The listing is useful without attestations.
         actors_net::listings::list_attests(&self.link, false).await.unwrap_or_default()
     }
 }

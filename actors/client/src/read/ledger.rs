@@ -37,7 +37,7 @@ pub(super) async fn list_forgotten_matching(
     client: ClientId,
     prefix: &str,
 ) -> Vec<(SnapshotRecord, Option<Forgotten>)> {
-    // An outdated orchestrator cannot answer, and has forgotten nothing.
+    // The caller only explains why a snapshot was not found, and has its own error for that.
     let mut forgotten = list_forgotten(link, client).await.unwrap_or_default();
     forgotten.retain(|(snapshot, _)| snapshot.id.to_string().starts_with(prefix));
     forgotten

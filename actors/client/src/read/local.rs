@@ -57,8 +57,6 @@ struct AgentAnswers {
     of_clones: BTreeSet<SnapshotId>,
     /// As in the last [`KnownSnapshots`].
     unreplicated: Option<Vec<SnapshotRecord>>,
-    /// Whether the agent is of a release that does not report withheld entries.
-    is_agent_outdated: bool,
 }
 
 impl LocalReader {
@@ -89,14 +87,7 @@ impl AgentSession {
     }
 
     async fn snapshots(&self) -> Result<KnownSnapshots, Failure> {
-        match self.tree_link.call::<KnownSnapshots>(&Request::Files(FileRequest::KnownSnapshots)).await {
-            // Agents before 0.5.0 list snapshots only with a quorum.
-            Err(failure) if failure.code == Code::Invalid => {
-                let list = self.tree_link.call(&Request::Files(FileRequest::Snapshots)).await?;
-                Ok(KnownSnapshots { list, isolation: None })
-            }
-            answer => answer,
-        }
+        self.tree_link.call(&Request::Files(FileRequest::KnownSnapshots)).await
     }
 
     /// Fetches and caches the user's excerpt of a snapshot. Returns `None` if the snapshot has nothing of this user.
@@ -218,16 +209,8 @@ impl AgentRelay for SourceRelay {
     }
 
     async fn names(&self, masked: &Branch) -> Result<OwnNames, RepoError> {
-        let is_outdated = self.agent.lock_cache().is_agent_outdated;
-        if !is_outdated {
-            let request = FileRequest::OwnNames { source: self.source, branch: masked.clone() };
-            match self.agent.tree_link.call::<OwnNames>(&Request::Files(request)).await {
-                Err(failure) if failure.code == Code::Invalid => self.agent.lock_cache().is_agent_outdated = true,
-                answer => return Ok(answer?),
-            }
-        }
-        let request = FileRequest::Names { source: self.source, branch: masked.clone() };
-        Ok(OwnNames { names: self.agent.tree_link.call(&Request::Files(request)).await?, has_withheld: false })
+        let request = FileRequest::OwnNames { source: self.source, branch: masked.clone() };
+        Ok(self.agent.tree_link.call(&Request::Files(request)).await?)
     }
 
     async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Chunks, RepoError> {

@@ -80,7 +80,7 @@ impl RestorePublisher {
     async fn report(&self, restore: Option<RunningRestore>) {
         tokio::select! {
             biased;
-            // An older orchestrator does not know the call.
+            // Progress is only for display, so a failure is ignored.
             _ = self.link.call(ReportRestores { restores: vec![(self.client, restore)] }) => {}
             () = self.env.clock.sleep(REPORT_TIMEOUT) => {}
         }

@@ -45,7 +45,7 @@ pub(super) async fn add_run(
     failures.retain(|name, _| name.is_main() || jobs.named_jobs.contains_key(name));
     let mut open = failures.remove(&job.name).unwrap_or_default();
 
-    // An older release does not keep this file, so the job's recorded run has the last word.
+    // This file may be missing or behind, so the job's recorded run has the last word.
     match recorded.last_backup.filter(|last| !RunOutcome::of(&last.run).protects()) {
         None => open.clear(),
         Some(last) if open.is_empty() => {

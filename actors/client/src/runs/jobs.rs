@@ -1,5 +1,6 @@
-//! The record of each job's runs. That of `main` is in the `runs` file, which older releases read, and that of a named
-//! job is in the `jobs` file.
+//! The record of each job's runs. That of `main` is in the `runs` file, and that of a named job is in the `jobs` file.
+//!
+//! A client can go back to 0.8.0, which reads `main` there. Release 0.10.0 can move it to the other jobs.
 
 use control::{next_run::NextRun, policy::PolicyJob, run_outcome::RunOutcome, schedule::ScheduleProgress};
 use env::Env;

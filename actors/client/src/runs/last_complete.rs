@@ -10,7 +10,7 @@ fn is_complete(run: &Run) -> bool {
     RunOutcome::of(run).protects()
 }
 
-/// The start of the last complete backup by policy. `last` is the last run, which covers those of older programs.
+/// The start of the last complete backup by policy. `last` is the last run, which the file may not have yet.
 pub(crate) fn last_complete(env: &Env, last: Option<Run>) -> Option<UnixMillis> {
     last.filter(is_complete).map(|run| run.at).or_else(|| state::LAST_COMPLETE.load(&*env.disk))
 }
@@ -24,7 +24,7 @@ pub(crate) async fn save_last_complete(env: &Env, replaced: Option<Run>, new: &R
     }
 }
 
-/// The policy of the backup that started at this time. None if an older program has made it.
+/// The policy of the backup that started at this time. None if it was not recorded.
 pub(crate) fn policy_of_backup(env: &Env, started: UnixMillis) -> Option<PolicyLayers> {
     let policy = state::BACKUP_POLICY.load(&*env.disk).filter(|policy| policy.started == started)?;
     Some(PolicyLayers { token_tags: policy.token_tags, layers: policy.layers, system: env.files.system() })

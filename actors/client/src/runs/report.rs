@@ -35,6 +35,7 @@ pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> Clien
         check: log.last_check.as_ref().map(|last| last.run),
         answers: log.answers.clone(),
         failed_upgrade: load_upgrades(&*env.disk).failure().map(|(failed, _)| failed),
+        // Orchestrators of 0.8.0 send no such order without it. Release 0.10.0 can delete the field.
         understands_restore_orders: true,
         system_code: env.files.system().code(),
         torn_files: torn_files::totals(env),

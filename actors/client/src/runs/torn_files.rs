@@ -1,6 +1,4 @@
 //! The `torn-files` file, which counts for the status report the files that changed while recent backups read them.
-//!
-//! It is separate from the `runs` file, which an older release must still be able to read after a rollback.
 
 use std::collections::BTreeMap;
 

@@ -21,7 +21,7 @@ use protocol::{
 use serde::{Deserialize, Serialize};
 
 /// The id of an entry in `RunLog::begun_orders` that stands for all orders that were given up to the entry's time. The
-/// format has no room for a new field, and older programs take the entry for some other order.
+/// format has no room for a new field.
 pub(crate) const LOST_ORDERS_ID: OrderId = OrderId([0; 16]);
 /// The time of that entry until the agent has seen which orders exist.
 pub(crate) const UNBOUNDED_TIME: UnixMillis = UnixMillis(u64::MAX);

@@ -15,10 +15,7 @@ use actors_net::{
     },
 };
 use control::{
-    checks::CheckLog,
-    health::verdict::ClusterAssessment,
-    local_users::{LegacyConcern, LocalUserPolicy},
-    policy::lost::FollowedPolicy,
+    checks::CheckLog, health::verdict::ClusterAssessment, local_users::LocalUserPolicy, policy::lost::FollowedPolicy,
     upgrade::UpgradeState,
 };
 use env::{Disk, Env, client_files, disk::DiskLockGuard};
@@ -248,14 +245,6 @@ declare! {
         Unlocked,
         Discard,
         "a user's pause has ended",
-    );
-
-    /// The hold or damage that the orchestrators last reported.
-    pub(crate) static CONCERN: StateFile<Option<LegacyConcern>> = StateFile::new(
-        "concern",
-        Unlocked,
-        Discard,
-        "users see no hold or damage until the agent has asked an orchestrator",
     );
 
     /// The orchestrators' last answer about the machine's health.

@@ -8,7 +8,7 @@ use protocol::failure::{Code, Failure};
 
 use super::word;
 
-/// Opens the folded part of a text. Health issues have no field for it, and older programs print it as it is.
+/// Opens the folded part of a text. Health issues have no field for it.
 const DETAILS_MARKER: &str = "Details: ";
 /// The most words of an error that stand before the fold.
 const BRIEF_WORDS_MAX: usize = 22;
@@ -160,12 +160,6 @@ pub fn lacks_only_secrets(trouble: &str) -> bool {
     let lacks_secret =
         |error: &str| error.contains("the secret ") && error.contains("has not reached this orchestrator");
     trouble.split("; ").all(lacks_secret)
-}
-
-/// Whether an older orchestrator has answered that it does not know a call.
-pub fn is_unknown_call(failure: &Failure) -> bool {
-    let Failure { code, message } = failure;
-    *code == Code::Invalid && message.starts_with("call ") && message.contains(" is not known here")
 }
 
 /// Puts an orchestrator's name into its reason for not taking part. It may not know the name itself.

@@ -9,7 +9,7 @@ use protocol::{
     ids::{ClientId, RepositoryId},
     limits,
     record::{Storage, StorageFlag},
-    replicated::{HealthIssue, Severity, cluster_version},
+    replicated::{HealthIssue, Severity},
     time::UnixMillis,
 };
 
@@ -49,20 +49,14 @@ fn ledger_backup_issue((records, ledger): (&RecordSet, &Ledger), volumes: usize)
         return None;
     }
 
-    let needs_upgrade = ledger.cluster_version() < cluster_version::FLOORS;
     let is_used =
         |storage: &&Storage| ledger.dedup_states().any(|((repository, _), _)| *repository == storage.repository);
     let mut used = records.storages().filter(is_used);
     let unpruned = used.find(|storage| ledger.prune_schedule(&storage.repository).1.is_none());
     // A pruned ledger stays the same size, so a large fleet may stay above the half for good.
-    let is_steady = !needs_upgrade && unpruned.is_none();
+    let is_steady = unpruned.is_none();
     let severity = if is_steady && !is_near_limit(volumes, limit) { Severity::Info } else { Severity::Warning };
-    Some(problem::limits::ledger_backup(
-        volumes,
-        needs_upgrade,
-        unpruned.map(|storage| storage.name.as_str()),
-        severity,
-    ))
+    Some(problem::limits::ledger_backup(volumes, unpruned.map(|storage| storage.name.as_str()), severity))
 }
 
 /// The issue of a policy index that is near the size limit of a record. One signed record lists all policies.

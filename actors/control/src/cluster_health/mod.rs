@@ -96,7 +96,7 @@ pub struct OrchestratorAnswers {
     pub inspections: Vec<Result<Inspection, Failure>>,
     /// The cluster versions that it supports.
     pub supported_versions: Vec<Result<SupportedVersions, Failure>>,
-    /// Its disk space and the storages that it cannot reach. Older versions do not report these.
+    /// Its disk space and the storages that it cannot reach.
     pub diagnostics: Vec<Result<NodeDiagnostics, Failure>>,
 }
 

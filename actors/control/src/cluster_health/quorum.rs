@@ -1,7 +1,5 @@
 //! Quorum arithmetic, and the check that a quorum follows one leader.
 
-use std::collections::BTreeSet;
-
 use protocol::{record::Orchestrator, wire::NodeStatus};
 
 use super::{ClusterIssues, ClusterView, OrchestratorAnswers, consensus::is_lagging, partition};
@@ -18,24 +16,12 @@ pub fn leader_support(view: &ClusterView<'_>) -> LeaderSupport {
     let reports = view.statuses().filter_map(|(node, status)| {
         let leader = status.leader?;
         let has_leader_answered = view.statuses().any(|(other, _)| other.voter == leader);
-        let acknowledging = match status.acknowledging_voters.clone() {
-            Some(voters) if node.voter == leader || !has_leader_answered => voters,
-            None if node.voter == leader => followers_of_older_program(view, node, status),
-            _ => return None,
-        };
+        let acknowledging =
+            status.acknowledging_voters.clone().filter(|_| node.voter == leader || !has_leader_answered)?;
         Some((status.term, LeaderSupport { leader: Some(leader), voter_count: status.voters.len(), acknowledging }))
     });
     let newest = reports.max_by_key(|(term, report)| (report.has_quorum(), *term));
     newest.map_or_else(|| LeaderSupport::without_leader(view.voters.len()), |(_, report)| report)
-}
-
-/// Estimates the voters that acknowledge a leader of release 0.4.0 or earlier, which does not report them. They are
-/// those that name it as their leader, and from which it receives packets.
-fn followers_of_older_program(view: &ClusterView<'_>, leader: &Orchestrator, of_leader: &NodeStatus) -> BTreeSet<u64> {
-    let follows = |(node, status): &(&Orchestrator, &NodeStatus)| {
-        status.leader == Some(leader.voter) && view.voters.contains(&node.id()) && partition::hears(of_leader, node)
-    };
-    view.statuses().filter(follows).map(|(node, _)| node.voter).collect()
 }
 
 /// Whether backups would go on if any one orchestrator were stopped now, as far as that depends on the orchestrators.

@@ -75,14 +75,6 @@ fn two_orchestrators_that_do_not_reach_each_other_are_no_quorum() {
 }
 
 #[test]
-fn leader_of_an_older_program_that_is_cut_off_has_no_quorum() {
-    let mut roster = well();
-    cut(&mut roster, 0, 1);
-    silence(&mut roster, &[2]);
-    assert_eq!(judge(&roster).0.verdict(None), ClusterVerdict::NoQuorum);
-}
-
-#[test]
 fn leader_is_indispensable_while_its_followers_do_not_reach_each_other() {
     let mut roster = acknowledged_by_all();
     cut(&mut roster, 1, 2);

@@ -95,7 +95,7 @@ pub(super) fn well() -> Roster {
         records_backed_up: None,
         storages: None,
         has_alert_target: None,
-        acknowledging_voters: None,
+        acknowledging_voters: Some(orchestrators.iter().map(|node| node.voter).collect()),
         target_ids: None,
         more: Default::default(),
     };
@@ -192,14 +192,6 @@ fn a_storage_that_orchestrators_do_not_reach_is_reported_once() {
     for word in words.iter() {
         assert!(problems(&all)[0].contains(word), "{word:?}: {all:?}");
     }
-}
-
-#[test]
-fn older_programs_that_do_not_report_are_no_issue() {
-    let roster = well();
-    let unknown = || Err(Failure::invalid("this program does not know call 33"));
-    let answers = OrchestratorAnswers { diagnostics: (0..3).map(|_| unknown()).collect(), ..answers(&roster) };
-    assert_eq!(check_health(&roster, &answers, UnixMillis(NOW)), ClusterIssues::default());
 }
 
 fn inspections(roster: &Roster) -> Vec<Result<Inspection, Failure>> {

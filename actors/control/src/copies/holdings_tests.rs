@@ -1,10 +1,9 @@
+use crate::testing::versions;
 use protocol::{
     ids::LeaseId,
     limits,
     names::{ObjectKey, ObjectPrefix},
-    replicated::{
-        Applied, Command, CopyDamage, CopyRound, CopyStep, Outcome, SnapshotRecord, Suspect, cluster_version,
-    },
+    replicated::{Applied, Command, CopyDamage, CopyRound, CopyStep, Outcome, SnapshotRecord, Suspect},
     time::UnixMillis,
 };
 
@@ -89,7 +88,7 @@ fn pack(index: u64) -> ObjectKey {
 
 #[test]
 fn damage_affects_only_the_snapshots_that_need_it() {
-    let mut site = Site::at_version(cluster_version::COPY_DAMAGE);
+    let mut site = Site::at_version(versions::COPY_DAMAGE);
     assert_eq!(site.answers(), [Yes, Yes, Yes, Yes, NotCopied]);
 
     site.check(&[pack(1)], &[1, 2], &[]);
@@ -104,7 +103,7 @@ fn damage_affects_only_the_snapshots_that_need_it() {
 
 #[test]
 fn rot_that_is_found_during_a_check_stays_unchecked() {
-    let mut site = Site::at_version(cluster_version::COPY_DAMAGE);
+    let mut site = Site::at_version(versions::COPY_DAMAGE);
     site.step(CopyStep::Corrupt { slot: 1, objects: vec![pack(1), pack(2)] }).unwrap();
     site.check(&[], &[], &[pack(1)]);
     assert_eq!(site.answers(), [Unknown, Unknown, Unknown, Unknown, NotCopied]);
@@ -115,7 +114,7 @@ fn rot_that_is_found_during_a_check_stays_unchecked() {
 
 #[test]
 fn snapshot_that_no_location_has_counts_once_another_copy_returns_it() {
-    let mut site = Site::at_version(cluster_version::COPY_DAMAGE);
+    let mut site = Site::at_version(versions::COPY_DAMAGE);
     let commit = commit_key(&site.snapshots[2]);
     let may_repair = |site: &Site| site.holdings().may_repair(&site.ledger, &repository(1), &client(0));
     site.lose_in_primary(&[commit]);
@@ -132,7 +131,7 @@ fn snapshot_that_no_location_has_counts_once_another_copy_returns_it() {
 
 #[test]
 fn copy_is_advised_again_only_for_a_further_loss() {
-    let mut site = Site::at_version(cluster_version::COPY_DAMAGE);
+    let mut site = Site::at_version(versions::COPY_DAMAGE);
     let lost: Vec<ObjectKey> = (1..=2 * limits::COPY_DAMAGED_OBJECTS_MAX as u64).map(pack).collect();
     site.lose_in_primary(&lost);
     site.check(&lost, &[0], &[]);
@@ -144,7 +143,7 @@ fn copy_is_advised_again_only_for_a_further_loss() {
 
 #[test]
 fn round_of_an_older_cluster_that_met_damage_vouches_for_nothing() {
-    let mut site = Site::at_version(cluster_version::COPIES);
+    let mut site = Site::at_version(versions::COPIES);
     assert_eq!(site.answers(), [Yes, Yes, Yes, Yes, NotCopied]);
     site.step(CopyStep::Corrupt { slot: 1, objects: vec![pack(1)] }).unwrap_err();
 

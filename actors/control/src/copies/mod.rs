@@ -73,11 +73,7 @@ pub fn age_secs(copy: &LocationStatus, now: UnixMillis) -> Option<u64> {
 
 /// Whether a copy, as `location_statuses` describes it, cannot restore some listed snapshot from before its last round.
 pub fn is_incomplete(state: &LocationState) -> bool {
-    match state.shortfall {
-        Some(shortfall) => shortfall.snapshots > 0,
-        // An orchestrator of 0.5.0 or earlier has answered.
-        None => state.round.is_some_and(|round| round.damaged > 0),
-    }
+    state.shortfall.is_some_and(|shortfall| shortfall.snapshots > 0)
 }
 
 /// The start of a copy's last round, unless the copy is empty or incomplete. `state` must come from
@@ -136,8 +132,7 @@ pub fn newest_copied<'a>(
 pub fn check_storage_change(ledger: &Ledger, current: &Storage, new: &Storage) -> Result<(), Failure> {
     if current.has_locations() && !new.has_locations() && !new.has_flag(StorageFlag::Removed) {
         return Err(Failure::invalid(format!(
-            "this change would drop the copies and the scrub settings of the storage {:?}: upgrade nuthatch on this \
-             machine, and run the command again",
+            "this change would drop the copies and the scrub settings of the storage {:?}: run the command again",
             current.name
         )));
     }

@@ -1,3 +1,4 @@
+use crate::testing::versions;
 use std::{collections::BTreeSet, time::Duration};
 
 use protocol::{
@@ -9,7 +10,7 @@ use protocol::{
     record::{LocationSettings, SecretId, Subject},
     replicated::{
         Applied, Command, CopyProgress, CopyRequest, CopyRound, CopyScrub, CopyStep, CopySweep, LocationState, Outcome,
-        Suspect, cluster_version,
+        Suspect,
     },
 };
 
@@ -68,7 +69,7 @@ fn objects(listing: &LocationListing) -> Vec<CopiedObject> {
 
 fn ledger() -> Ledger {
     let mut ledger = enrolled(1);
-    raise_to(&mut ledger, cluster_version::COPIES);
+    raise_to(&mut ledger, versions::COPIES);
     ledger
 }
 
@@ -197,7 +198,7 @@ fn newest_copied_snapshot_is_complete_whole_in_the_copy_and_older_than_the_round
     let objects = vec![Suspect { key: ObjectPrefix::Snapshot(client(0)).object(commits[1]), is_missing: true }];
     apply(&mut ledger, 9000, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     assert_eq!(newest(&ledger), Some(commits[1]), "the primary's loss takes nothing from the copy");
-    raise_to(&mut ledger, cluster_version::COPY_DAMAGE);
+    raise_to(&mut ledger, versions::COPY_DAMAGE);
     let objects = vec![ObjectPrefix::Snapshot(client(0)).object(commits[1])];
     step(&mut ledger, 9, claim, CopyStep::Corrupt { slot: 1, objects }).unwrap();
     assert_eq!(newest(&ledger), Some(commits[0]));

@@ -2,32 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use protocol::{
-    job::JobId,
-    limits,
-    replicated::{ClientReport, HealthIssue, cluster_version},
-    time::UnixMillis,
-};
+use protocol::{job::JobId, limits, replicated::HealthIssue, time::UnixMillis};
 
 use super::{
     MachineFacts,
     summaries::{HeldSnapshot, HeldSnapshots},
 };
 use crate::{
-    Ledger, RecordSet,
-    policy::{EXCLUSIONS_STATED_SINCE, excluding_revisions, is_older},
+    Ledger,
     problem::machines::{self, HoldDetails, HoldRestore},
     retention::KeepReason,
     snapshots::JobNames,
 };
-
-/// The first version whose `restore` has `--at last-good`.
-const LAST_GOOD_SINCE: semver::Version = semver::Version::new(0, 8, 0);
-
-/// Whether the program that has sent this report can restore the last good state.
-pub fn can_restore_last_good(report: Option<&ClientReport>) -> bool {
-    !is_older(report.map(|report| report.agent.as_str()), &LAST_GOOD_SINCE)
-}
 
 impl HeldSnapshots {
     /// The part that belongs to one job.
@@ -67,25 +53,12 @@ impl HeldSnapshots {
 impl MachineFacts<'_> {
     /// The issues about the held snapshots of one job. Their advice covers the holds of `all` jobs, because a machine
     /// shows only one issue of each kind.
-    pub(super) fn hold_issues(
-        &self,
-        (records, ledger): (&RecordSet, &Ledger),
-        held: &HeldSnapshots,
-        all: &HeldSnapshots,
-    ) -> Vec<HealthIssue> {
-        self.loss_hold_issue((records, ledger), held, all)
-            .into_iter()
-            .chain(self.mostly_excluded_issue(ledger, held))
-            .collect()
+    pub(super) fn hold_issues(&self, ledger: &Ledger, held: &HeldSnapshots, all: &HeldSnapshots) -> Vec<HealthIssue> {
+        self.loss_hold_issue(ledger, held, all).into_iter().chain(self.mostly_excluded_issue(ledger, held)).collect()
     }
 
     /// Names each hold with its date. Replaced data is critical, because ransomware may be at work.
-    fn loss_hold_issue(
-        &self,
-        (records, ledger): (&RecordSet, &Ledger),
-        held: &HeldSnapshots,
-        all: &HeldSnapshots,
-    ) -> Option<HealthIssue> {
+    fn loss_hold_issue(&self, ledger: &Ledger, held: &HeldSnapshots, all: &HeldSnapshots) -> Option<HealthIssue> {
         let first = held.to_restore().first().copied().or(held.held_for_losses().next())?;
         let is_replaced = held.held_for_losses().any(|snapshot| snapshot.reason == KeepReason::BeforeChange);
         let to_restore = all.to_restore();
@@ -103,7 +76,6 @@ impl MachineFacts<'_> {
             at: ledger.corrected_time(first.at),
             reason: if is_replaced { KeepReason::BeforeChange } else { first.reason },
             is_damaged: to_restore.iter().any(|snapshot| snapshot.is_damaged),
-            revision: self.unstated_exclusion_revision((records, ledger), first),
             others: others.filter(|other| other.id != first.id).map(describe).collect(),
             restore: self.restore_advice(first, &to_restore),
             is_locked_out: self.is_locked_out,
@@ -119,7 +91,7 @@ impl MachineFacts<'_> {
         let describe = |snapshots: Vec<&HeldSnapshot>| {
             snapshots.into_iter().take(limits::JOBS_MAX).map(|snapshot| self.id_with_job(snapshot)).collect()
         };
-        if can_restore_last_good(self.report) && !is_one_id_enough {
+        if !is_one_id_enough {
             return Some(HoldRestore { id: None, included: describe(for_losses), further: describe(for_gaps) });
         }
 
@@ -141,21 +113,5 @@ impl MachineFacts<'_> {
     fn mostly_excluded_issue(&self, ledger: &Ledger, held: &HeldSnapshots) -> Option<HealthIssue> {
         let first = held.held.iter().find(|snapshot| snapshot.reason == KeepReason::MostlyExcluded)?;
         Some(machines::mostly_excluded(&self.command_argument(), &first.id.short(), ledger.corrected_time(first.at)))
-    }
-
-    /// The revision that added exclusions directly after a held snapshot, if a program is too old to account for them.
-    fn unstated_exclusion_revision(
-        &self,
-        (records, ledger): (&RecordSet, &Ledger),
-        snapshot: &HeldSnapshot,
-    ) -> Option<u64> {
-        let agent = self.report.map(|report| report.agent.as_str());
-        let are_exclusions_stated =
-            !is_older(agent, &EXCLUSIONS_STATED_SINCE) && ledger.cluster_version() >= cluster_version::FINDINGS;
-        if are_exclusions_stated {
-            return None;
-        }
-        let between = (ledger.corrected_time(snapshot.at), ledger.corrected_time(snapshot.unencrypted_successor_at?));
-        excluding_revisions((records, ledger), self.enrollment, snapshot.job, between).first().copied()
     }
 }

@@ -36,7 +36,6 @@ use protocol::{
 
 use self::terms::JobHealthPolicy;
 pub use self::{
-    held::can_restore_last_good,
     observed::{HealthObservations, StorageAvailability, is_storage_issue},
     summaries::{ClientSummaries, ClientTotals},
     terms::HealthPolicy,
@@ -186,7 +185,7 @@ impl HealthJudge {
             is_locked_out: machine.is_locked_out,
             ..Health::default()
         };
-        crate::escrow::mark_recovery_key(&mut health, records.domain(&enrollment.domain));
+        health.has_recovery_key = crate::escrow::has_recovery_key(records.domain(&enrollment.domain));
         Some((health.with_jobs(&jobs.named_jobs), policy))
     }
 

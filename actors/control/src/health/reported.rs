@@ -4,7 +4,7 @@ use protocol::replicated::{HealthIssue, Severity};
 
 use super::MachineFacts;
 use crate::{
-    policy::{self, FileErrors, FsSnapshot},
+    policy::{FileErrors, FsSnapshot},
     problem::{
         backups::{self, TornFileFacts},
         machines,
@@ -45,10 +45,7 @@ impl MachineFacts<'_> {
         {
             issues.push(machines::upgrade_failed(&self.command_argument(), &failed.version, failed.cause));
         }
-        // An older client also reports as not understood the settings that it may safely ignore.
-        let ignorable =
-            self.policy.ignorable_settings_since.iter().filter(|since| policy::is_older(Some(&report.agent), since));
-        if report.not_understood as usize > ignorable.count() {
+        if report.not_understood > 0 {
             issues.push(machines::ignored_settings());
         }
         if let Some(until) = report.paused.filter(|until| *until > self.now) {

@@ -13,7 +13,7 @@ use protocol::{
     codec,
     ids::{ClientId, Hash, RepositoryId, SeriesId, SnapshotId},
     job::JobId,
-    replicated::{CopyDamage, ForgottenBy, Measure, SnapshotRecord},
+    replicated::{CopyDamage, ForgottenBy},
     time::UnixMillis,
     wire::{Activity, Health, StorageCopies},
 };
@@ -73,15 +73,12 @@ pub(crate) struct HeldSnapshot {
     /// Whether it is from after a loss itself, so that no advice may lead to it.
     pub is_after_loss: bool,
     pub is_damaged: bool,
-    /// The time of the next backup of its series, unless that has files which look encrypted.
-    pub unencrypted_successor_at: Option<UnixMillis>,
 }
 
 /// The inputs of `ClientHolds::of_jobs` that a stamp does not cover.
 #[derive(Debug, Clone, PartialEq)]
 struct HoldInputs {
     jobs: Vec<Option<JobId>>,
-    cluster_version: u8,
     released: HoldReleases,
     incomplete: BTreeSet<SnapshotId>,
     removed_storages: Vec<RepositoryId>,
@@ -164,7 +161,6 @@ impl ClientSummaries {
     ) -> Arc<HeldSnapshots> {
         let inputs = HoldInputs {
             jobs: jobs.to_vec(),
-            cluster_version: ledger.cluster_version(),
             released: records.released_holds(client),
             incomplete: ledger.incomplete_snapshots(client),
             removed_storages: ledger
@@ -178,7 +174,7 @@ impl ClientSummaries {
             let entries = if reasons.is_empty() { Vec::new() } else { ledger.history_entries(client) };
             let history: Vec<_> = entries.iter().map(|entry| entry.judged_record()).collect();
             let damaged = ledger.incomplete_snapshots(client);
-            let held = history.iter().enumerate().filter_map(|(index, snapshot)| {
+            let held = history.iter().filter_map(|snapshot| {
                 Some(HeldSnapshot {
                     reason: *reasons.get(&snapshot.id)?,
                     id: snapshot.id,
@@ -187,7 +183,6 @@ impl ClientSummaries {
                     series: snapshot.commit.series,
                     is_after_loss: holds.is_after_loss(snapshot),
                     is_damaged: damaged.contains(&snapshot.id),
-                    unencrypted_successor_at: unencrypted_successor_at(ledger, &history, index),
                 })
             });
             Arc::new(HeldSnapshots { held: held.collect(), attacked: holds.attacked_series })
@@ -214,18 +209,6 @@ impl ClientSummaries {
         let find = || copies::newest_copied(storages, ledger, client).map(|snapshot| snapshot.taken_at());
         self.newest_copied.get_or_compute(ledger, client, inputs, find)
     }
-}
-
-/// The time of the next complete snapshot in the series of `history[index]`, unless it has files that look encrypted.
-fn unencrypted_successor_at(
-    ledger: &Ledger,
-    history: &[std::borrow::Cow<'_, SnapshotRecord>],
-    index: usize,
-) -> Option<UnixMillis> {
-    let series = history[index].commit.series;
-    let next = history[index + 1..].iter().find(|later| later.commit.series == series && later.commit.complete)?;
-    let encrypted = ledger.comparison(next).map_or(0, |comparison| comparison.amount(Measure::EncryptedFiles).unusual);
-    (encrypted == 0).then_some(next.at)
 }
 
 /// The time of the snapshot that a client's report is about, if several complete ones of `main` followed it.

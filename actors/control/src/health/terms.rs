@@ -8,9 +8,8 @@ use protocol::{
 };
 
 use crate::{
-    policy::{FsSnapshot, PolicyJob, PolicyLayers, Values},
-    quota,
-    retention::{self, RetentionByJob},
+    policy::{PolicyJob, PolicyLayers, Values},
+    retention::RetentionByJob,
 };
 
 /// A client's effective policy.
@@ -24,8 +23,6 @@ pub struct HealthPolicy {
     pub(super) surplus_job: Option<JobName>,
     pub(super) jobs_with_holds: Vec<Option<JobId>>,
     pub(super) check_overdue: Option<Duration>,
-    /// For each setting that a client may ignore, the first version that does not report it as not understood.
-    pub(super) ignorable_settings_since: Vec<semver::Version>,
 }
 
 /// The effective policy of one job.
@@ -39,22 +36,12 @@ pub(super) struct JobHealthPolicy {
 impl HealthPolicy {
     pub(super) fn of(layers: &PolicyLayers) -> Self {
         let values = layers.resolve().values();
-        let fields = layers.layers.iter().flat_map(|(_, layer)| layer.settings.keys());
-        let is_snapshot_optional = values.fs_snapshot != FsSnapshot::Required;
-        let ignorable_since = fields.filter_map(|name| match name.as_str() {
-            retention::HOLDS_FIELD => Some(semver::Version::new(0, 3, 0)),
-            // An older client serves no local user, and its backups are the same.
-            "local_users" => Some(semver::Version::new(0, 4, 0)),
-            "fs_snapshot" => is_snapshot_optional.then(|| semver::Version::new(0, 3, 0)),
-            _ => (retention::is_keep_field(name) || quota::is_field(name)).then(|| semver::Version::new(0, 2, 0)),
-        });
         let job = |PolicyJob { name, values, .. }| JobHealthPolicy { name, overdue: values.overdue_after(), values };
         Self {
             jobs: layers.jobs().into_iter().map(job).collect(),
             surplus_job: layers.named_jobs().into_iter().nth(limits::JOBS_MAX).map(|job| job.name),
             jobs_with_holds: RetentionByJob::of(layers).jobs_with_holds(),
             check_overdue: values.check_overdue_after(),
-            ignorable_settings_since: ignorable_since.collect(),
             values,
         }
     }

@@ -13,10 +13,7 @@ use protocol::{
     ids::{ClientId, Hash, NodeId},
     limits,
     record::{Payload, PersonClaim, Record, SignedRecord, Subject, Version},
-    replicated::{
-        audit::{AccessChange, Act, AuditEntry},
-        cluster_version,
-    },
+    replicated::audit::{AccessChange, Act, AuditEntry},
 };
 
 use super::{Ledger, decode_failure};
@@ -61,7 +58,7 @@ impl Ledger {
         let signed = record.signed();
         // A storage's record is the only evidence of where its copies were.
         let is_storage = matches!(record.subject(), Subject::Storage(_));
-        let limit = if is_storage && self.cluster_version() >= cluster_version::RECOVERY {
+        let limit = if is_storage && self.rules().audits_long_storages {
             limits::AUDIT_STORAGE_BYTES_MAX
         } else {
             limits::AUDIT_RECORD_BYTES_MAX
@@ -83,14 +80,14 @@ impl Ledger {
         if self.names_people() { PersonClaim::author_name(key_name, &signed.author, extensions) } else { key_name }
     }
 
-    /// Older programs in the same cluster skip the claim of a person, and must reach the same state.
+    /// Whether an entry names the person for whom a key has signed.
     fn names_people(&self) -> bool {
-        self.cluster_version() >= cluster_version::PERSON_CLAIMS
+        self.rules().names_persons
     }
 
     /// Enters a change in who can read a client's backups. The client or an admin has made it with `signed`.
     pub(super) fn record_access_change(&mut self, client: ClientId, change: AccessChange, signed: &Signed) {
-        if self.cluster_version() < cluster_version::ACCESS_AUDIT {
+        if !self.rules().audits_access {
             return;
         }
         let admin = self.admin_name(&signed.author);

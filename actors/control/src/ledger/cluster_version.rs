@@ -1,4 +1,4 @@
-//! Cluster versions (levels) of the log, and the state that a ledger keeps from version 2 on.
+//! Cluster versions (levels) of the log, and the state that a ledger stores with its version.
 //!
 //! Invariant: the version never falls, and rises by one once every orchestrator in the current keyset has signed that
 //! it supports the next. A ledger holds no state of a later version, so older programs can read all its parts.
@@ -17,16 +17,16 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, decode_failure};
+use super::{Ledger, decode_failure, min_cluster_version, replay_rules::ReplayRules};
 
-/// State added after cluster version 1. It is stored as a separate part, which a version 1 ledger lacks.
+/// The version and the state of the ledger's backups. It is a separate part, which a new ledger lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct VersionedState {
     /// The cluster version.
     cluster_version: u8,
-    /// The last backup. Cluster version 2.
+    /// The last backup.
     last_backup: Option<LedgerBackup>,
-    /// Index of the last entry that calls for a new ledger backup. Cluster version 2.
+    /// Index of the last entry that calls for a new ledger backup.
     last_changed_index: Option<u64>,
 }
 
@@ -42,22 +42,22 @@ impl Ledger {
         self.versioned.cluster_version
     }
 
+    pub(super) fn rules(&self) -> ReplayRules {
+        ReplayRules::at(self.cluster_version())
+    }
+
     /// Whether the cluster version allows backups and changes.
     pub fn is_served(&self) -> bool {
         self.cluster_version() >= cluster_version::OLDEST_SERVED
     }
-    /// The last backup of this ledger, as far as it was noted: from version 2 on.
+    /// The last backup of this ledger, as far as it was noted.
     pub fn last_ledger_backup(&self) -> Option<&LedgerBackup> {
         self.versioned.last_backup.as_ref()
     }
 
     /// Index of the last entry that calls for a new ledger backup. Bookkeeping such as `NoteBackup` does not.
     pub fn last_changed_index(&self) -> Option<u64> {
-        if self.cluster_version() < cluster_version::BACKUPS_NOTED {
-            self.applied_index
-        } else {
-            self.versioned.last_changed_index
-        }
+        if self.rules().tracks_ledger_backups { self.versioned.last_changed_index } else { self.applied_index }
     }
 
     /// Raises the cluster version by one, if every orchestrator supports the new version.
@@ -122,20 +122,20 @@ impl Ledger {
                     | Command::Prune { step: PruneStep::Progress(_), .. }
             )
         };
-        if self.cluster_version() >= cluster_version::BACKUPS_NOTED && !entry.commands.iter().all(is_bookkeeping) {
+        if self.rules().tracks_ledger_backups && !entry.commands.iter().all(is_bookkeeping) {
             self.versioned.last_changed_index = Some(index);
         }
     }
 
     /// Refuses a command that needs a higher cluster version.
     pub(super) fn check_cluster_version(&self, command: &Command) -> Result<(), Failure> {
-        if matches!(command, Command::RaiseVersion { .. }) || command.min_cluster_version() <= self.cluster_version() {
+        if matches!(command, Command::RaiseVersion { .. }) || min_cluster_version(command) <= self.cluster_version() {
             return Ok(());
         }
         Err(Failure::invalid(format!(
             "this operation needs cluster version {}, but the cluster is at version {}: the version rises once all \
              orchestrators are upgraded",
-            command.min_cluster_version(),
+            min_cluster_version(command),
             self.cluster_version()
         )))
     }

@@ -2,7 +2,8 @@
 //!
 //! `apply` lists every command, and passes it to the folder of its subject: `enrollment`, `access`, `snapshots`,
 //! `index`, `prune`, `storage` or `fleet`. A backup passes through `snapshots::lease`, `snapshots::commit` and
-//! `index::publish`. `parts` serializes the state, and `rebuild` restores it from a backup.
+//! `index::publish`. `parts` serializes the state, and `rebuild` restores it from a backup. `replay_rules` says how
+//! the entries of earlier cluster versions are applied.
 //!
 //! Invariant: `apply` reads nothing but this state and the entry, so replicas that applied the same entries are equal,
 //! serialized or not. A committed result is never reversed: a token stays redeemed by the keys that came first, a lease
@@ -24,6 +25,7 @@ mod index;
 mod parts;
 mod prune;
 mod rebuild;
+mod replay_rules;
 mod snapshots;
 mod stamp;
 mod storage;
@@ -80,6 +82,7 @@ pub use self::{
         state::{BatchPhase, DomainPruneState, PruneBatch, WithdrawnPacks},
     },
     rebuild::backup,
+    replay_rules::min_cluster_version,
     snapshots::{
         lease::OpenLease,
         marked::{MarkedSnapshot, is_expired, is_judged},

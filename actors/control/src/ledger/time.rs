@@ -13,7 +13,6 @@ use protocol::{
     replicated::{
         Disposition,
         audit::Act,
-        cluster_version,
         ledger::{Item, TimeCheck},
     },
     time::UnixMillis,
@@ -169,7 +168,7 @@ impl Ledger {
         let before = self.cluster_time();
         self.cluster_clock.follow(clock);
         let gap_ms = self.cluster_time().millis_since(before);
-        if gap_ms <= limits::GRACE_GAP_MS_MAX || self.cluster_version() < cluster_version::HOLDS {
+        if gap_ms <= limits::GRACE_GAP_MS_MAX || !self.rules().postpones_grace_periods {
             return;
         }
         let postponed = |at: UnixMillis| UnixMillis(at.0.saturating_add(gap_ms));

@@ -126,7 +126,7 @@ const REPLACED_PATTERNS: &[(&str, &[&str])] = &[
 ];
 const STEAM_GAMES: &str = "/home/*/.local/share/Steam/steamapps/{common,downloading,shadercache,temp,workshop}";
 
-/// The lists of releases up to 0.3.0 that have a replaced pattern: the defaults of Linux and of Windows, and the preset
+/// The former lists that have a replaced pattern: the defaults of Linux and of Windows, and the preset
 /// `laptop`. A setting that contains a whole list is a copy of it, and not a choice of each pattern.
 const RELEASED_LISTS: [&[&str]; 3] = [
     &[

@@ -34,14 +34,6 @@ impl FieldScope {
     }
 }
 
-/// The first release whose clients read a field, or some of its values. Older clients ignore the setting.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct FirstRelease {
-    pub version: &'static str,
-    /// Selects the values that need that release. Without it, all do.
-    pub only_if: Option<fn(&str) -> bool>,
-}
-
 /// Other names that people may write for a field. Only the field's own name is signed.
 const ALIASES: &[(&str, &str)] = &[
     ("after_hook", "after"),
@@ -77,7 +69,6 @@ pub struct PolicyField {
     pub(super) set: fn(&mut Values, &[&str]) -> Result<(), String>,
     /// Converts an everyday spelling to the form that `set` parses.
     pub(super) convert: fn(&str) -> Result<String, String>,
-    pub(super) since: Option<FirstRelease>,
 }
 
 impl PolicyField {
@@ -169,14 +160,11 @@ macro_rules! first {
     };
 }
 
-/// Builds the field table. A row may end with two optional parts, in this order:
-///
-/// - `from NAME` names the converter in `spelling` for the field's everyday spellings.
-/// - `since "0.2.0"` marks a field that older clients ignore, and `since "0.2.0" if PREDICATE` some of its values.
+/// Builds the field table. A row may end with `from NAME`, the converter in `spelling` for its everyday spellings.
 macro_rules! fields {
     ($(
         $(#[doc = $about:literal])+ $scope:ident $name:ident: $type:ty = $shape:ident($parse:path, $default:expr)
-        $(from $convert:ident)? $(since $version:literal $(if $is_new:path)?)?;
+        $(from $convert:ident)?;
     )*) => {
         /// The typed effective values of all fields.
         #[derive(Debug, Clone, Default)]
@@ -191,7 +179,6 @@ macro_rules! fields {
             scope: FieldScope::$scope,
             set: |values, texts| $shape(texts, $parse).map(|value| values.$name = value),
             convert: first!($(spelling::$convert,)? spelling::keyword),
-            since: first!($(Some(FirstRelease { version: $version, only_if: first!($(Some($is_new),)? None) }),)? None),
         }),*];
     };
 }
@@ -201,11 +188,11 @@ fields! {
     /// nothing fails the run, unless it is one of the defaults. A machine ignores the paths of other systems.
     /// Until a policy replaces the defaults, the machine's other local folders and disks are sources too.
     Job sources: Vec<PathBuf> = list(parse::path, ["/etc", "/home", "/opt", "/root", "/srv", "/usr/local", "/var"])
-        from path since "0.2.0" if parse::has_wildcard;
+        from path;
     /// Patterns to exclude, as in gitignore: /path is absolute, others match at any depth, and ! includes again.
     Path exclude: Vec<String> = list(parse::pattern, exclusions::LINUX);
     /// The patterns in the same policy's exclude that named jobs do not inherit. --job main lists new patterns here.
-    Machine exclude_main_only: Vec<String> = list(parse::pattern, []) since "0.7.0";
+    Machine exclude_main_only: Vec<String> = list(parse::pattern, []);
     /// Excludes the contents of directories that contain a file with one of these names.
     Path exclude_if_present: Vec<String> = list(parse::file_name, []);
     /// Excludes the contents of directories that contain a CACHEDIR.TAG file.
@@ -213,15 +200,15 @@ fields! {
     /// Applies the exclude patterns in .nuthatchignore files, and in those of ignore_file_names.
     Path ignore_files: bool = one(parse::switch, ["true"]) from switch;
     /// The names of further ignore files, such as .kopiaignore. In one directory, .nuthatchignore takes precedence.
-    Path ignore_file_names: Vec<String> = list(parse::file_name, []) since "0.2.0";
+    Path ignore_file_names: Vec<String> = list(parse::file_name, []);
     /// Excludes other file systems that are mounted below a source.
     Path one_file_system: bool = one(parse::switch, ["false"]) from switch;
     /// Excludes files larger than this size, such as 4GB. With none, there is no limit.
     Path largest_file: Option<u64> = one(parse::size_or_none, ["none"]) from size_or_none;
     /// Patterns of files that every backup reads, even if their size and times are unchanged. * means all files.
-    Path always_read: Vec<String> = list(parse::pattern, []) since "0.4.0";
+    Path always_read: Vec<String> = list(parse::pattern, []);
     /// Patterns of files that are not reported if they change while they are read. They may be unusable after a restore.
-    Path allow_inconsistent: Vec<String> = list(parse::pattern, []) since "0.4.0";
+    Path allow_inconsistent: Vec<String> = list(parse::pattern, []);
     /// The name of the storage to back up to. With default, the domain's storage is used.
     Machine storage: Option<String> = one(parse::storage, ["default"]);
     /// When to back up: daily, 02:00, every 4h, mon..fri 12:30, cron 0 2 * * *, or manual. Separate several with
@@ -229,7 +216,7 @@ fields! {
     Job schedule: Schedule = one(Schedule::parse, ["daily"]) from schedule;
     /// A path for which a due backup waits while it is missing or an empty directory, such as the mount point of a USB
     /// disk, or none. A backup that waits does not fail, but can become late.
-    Job wait_for: Option<PathBuf> = one(parse::path_or_none, ["none"]) from path_or_none since "0.6.0";
+    Job wait_for: Option<PathBuf> = one(parse::path_or_none, ["none"]) from path_or_none;
     /// The time zone of schedules, windows and bandwidth limits: local, or a name such as Europe/Berlin.
     Machine time_zone: Option<TimeZone> = one(schedule::time_zone, ["local"]);
     /// The longest delay after a scheduled time of day. Each machine has its own fixed delay, which spreads the load.
@@ -239,7 +226,7 @@ fields! {
     /// Upload limits in bytes per second, such as 10MB or mon..fri 08:00-18:00 1MB. The last match applies.
     Job bandwidth: Vec<BandwidthLimit> = list(BandwidthLimit::parse, []) from bandwidth;
     /// Download limits for the agent's checks and ordered restores, written as in bandwidth.
-    Machine download_bandwidth: Vec<BandwidthLimit> = list(BandwidthLimit::parse, []) from bandwidth since "0.8.0";
+    Machine download_bandwidth: Vec<BandwidthLimit> = list(BandwidthLimit::parse, []) from bandwidth;
     /// Scheduled runs on battery power: run, wait, or a charge such as 30% below which they wait.
     Job on_battery: BatteryThreshold = one(BatteryThreshold::parse, ["20%"]) from percent;
     /// Allows scheduled runs on networks that NetworkManager or Windows marks as metered.
@@ -252,7 +239,7 @@ fields! {
     Job file_errors: FileErrors = one(FileErrors::parse, ["warn"]);
     /// Reads the sources from Btrfs, LVM or ZFS snapshots, or from shadow copies on Windows: off, auto (wherever
     /// possible), or required (or else fail).
-    Job fs_snapshot: FsSnapshot = one(FsSnapshot::parse, ["off"]) since "0.3.0";
+    Job fs_snapshot: FsSnapshot = one(FsSnapshot::parse, ["off"]);
     /// The delay before a failed run is retried. It doubles after each failure, up to 6h.
     Job retry: Duration = one(parse::positive_span, ["15m"]) from duration;
     /// Hooks to run before a backup: names of programs in /etc/nuthatch/actions. If one fails, no backup is made.
@@ -261,7 +248,7 @@ fields! {
     /// system snapshots, they run as soon as those are taken.
     Job after: Vec<String> = list(parse::action, []);
     /// Hooks that always run at the very end of a backup, and get its result.
-    Job after_upload: Vec<String> = list(parse::action, []) since "0.3.0";
+    Job after_upload: Vec<String> = list(parse::action, []);
     /// The timeout for each hook.
     Job action_timeout: Duration = one(parse::positive_span, ["10m"]) from duration;
     /// When to check the snapshots. It takes the same values as schedule. The first check follows the first backup.
@@ -297,7 +284,7 @@ fields! {
     /// The alert targets that receive the client's alerts. * means all targets except those added with --only-named.
     Machine notify: Vec<String> = list(parse::name, ["*"]);
     /// What the machine's users may do without root: any of status, restore (their own files), backup and pause.
-    Machine local_users: Vec<LocalRight> = list(parse::right, ["status"]) since "0.4.0";
+    Machine local_users: Vec<LocalRight> = list(parse::right, ["status"]);
     /// The oldest version of nuthatch that may back up, such as 1.2.0, or none. Older clients can still restore.
     Machine least_version: Option<Version> = one(parse::version, ["none"]) from version;
     /// The recommended version of nuthatch, such as 1.2.0, or none. Older clients are reported, but still back up.
@@ -310,10 +297,10 @@ fields! {
     Machine upgrade_timeout: Duration = one(parse::positive_span, ["5m"]) from duration;
     /// Accepts the settings that a machine has lost in a rebuild, up to this revision of the policies. The issue
     /// policy_lost gives the number.
-    Machine confirmed_revision: Option<u64> = one(parse::revision, ["none"]) since "0.8.0";
+    Machine confirmed_revision: Option<u64> = one(parse::revision, ["none"]);
     /// Marks a client as the server's own, and records the folders that root has granted to the page there. It grants
     /// nothing: a rebuild only proposes them. `setup` and `web files` set it.
-    Client server_grant: Vec<PathBuf> = list(parse::path, []) since "0.8.0";
+    Client server_grant: Vec<PathBuf> = list(parse::path, []);
     /// Changes the tags that a client got from its token. It can be set only for a single client.
     Client tags: Vec<String> = list(parse::name, []);
 }

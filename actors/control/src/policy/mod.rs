@@ -47,8 +47,8 @@ pub use self::{
     fields::{FIELDS, FieldScope, PolicyField, Values},
     history::{excluding_revision_in_force, excluding_revisions},
     jobs::{
-        JobKey, PolicyJob, adds_job_settings, check_job_limits, check_job_names, job_section,
-        keep_new_exclusions_to_main, set_job_section, split_preset_for_job,
+        JobKey, PolicyJob, check_job_limits, check_job_names, job_section, keep_new_exclusions_to_main,
+        set_job_section, split_preset_for_job,
     },
     resolved::{PolicyLayers, ResolvedItem, ResolvedSettings, SettingOrigin, UnappliedSetting},
     review::{abbreviate, normalize, normalize_path},
@@ -219,7 +219,7 @@ pub fn reported_system(client: &ClientStatus) -> Option<System> {
 
 impl RecordSet {
     /// The storage that a policy names, or else the domain's. Of several with one name it is the one with the lowest
-    /// id, as for clients of 0.1.0: refusing would stop backups that work. `cluster status` warns of the shared name.
+    /// id, because refusing would stop backups that work. `cluster status` warns of the shared name.
     fn storage_for(&self, name_in_policy: Option<&str>, domain: &DomainId) -> Result<&Storage, Failure> {
         let lowest =
             self.storage_candidates(name_in_policy, domain)?.into_iter().min_by_key(|storage| storage.repository);
@@ -336,29 +336,9 @@ impl Values {
     }
 }
 
-/// The first release whose clients run named jobs.
-pub const JOBS_SINCE: semver::Version = semver::Version::new(0, 6, 0);
-
-/// The first release whose clients keep the exclusions of `main` from their other jobs.
-const MAIN_ONLY_SINCE: semver::Version = semver::Version::new(0, 7, 0);
-
-/// The first release whose clients state how much a change of the policy has excluded.
-pub const EXCLUSIONS_STATED_SINCE: semver::Version = semver::Version::new(0, 6, 0);
-
 /// Whether the version in an agent string is unknown or older than `than`.
 pub fn is_older(agent: Option<&str>, than: &semver::Version) -> bool {
     agent.and_then(version_of).is_none_or(|version| version < *than)
-}
-
-/// Refuses a client whose program cannot upload to this storage.
-pub fn check_version_for(storage: &protocol::record::Storage, agent: Option<&str>) -> Result<(), Failure> {
-    if storage.needs_new_clients() && is_older(agent, &semver::Version::new(0, 2, 0)) {
-        let name = &storage.name;
-        return Err(Failure::denied(format!(
-            "the storage {name:?} needs nuthatch 0.2.0 or later: upgrade this client"
-        )));
-    }
-    Ok(())
 }
 
 /// The field of this name.

@@ -1,7 +1,7 @@
 //! Converts policy values from everyday spellings to the form that is signed.
 //!
 //! Clients parse policy text themselves and ignore a setting that they cannot read. A value is therefore stored in a form
-//! that release 0.1.0 reads, and the parsers in `values` accept nothing else. The field table names a converter from
+//! that every client reads, and the parsers in `values` accept nothing else. The field table names a converter from
 //! this module for each field; [`super::PolicyField::normalize`] calls it only for text that is not in the stored form already.
 
 use super::{systems, values};

@@ -232,7 +232,6 @@ fn the_first_drive_in_a_list_draws_warnings() {
     let before = layer(&["sources=/home"]);
     let after = layer(&["sources=/home", r"sources+=D:\x"]);
     assert!(review::warnings(&after, Some(&before))[0].contains(r"C:\Users"));
-    assert_eq!(review::requirements(&after, Some(&before))[0].version.to_string(), "0.3.0");
     assert!(review::warnings(&layer(&["sources+=/a", r"sources+=D:\x"]), Some(&layer(&["sources+=/a"]))).is_empty());
     assert_eq!(review::warnings(&layer(&[r"exclude+=Downloads\*.iso", r"sources=C:\a;D:\b"]), None).len(), 2);
 }

@@ -1,6 +1,6 @@
 //! Parsers for the stored form of policy values. Each error says what to write instead.
 //!
-//! Older clients parse the same text, so new spellings belong in `spelling`, and not here.
+//! Clients parse the same text, so new spellings belong in `spelling`, and not here.
 
 use std::time::Duration;
 

@@ -9,10 +9,9 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{ProblemText, causes::describe_cause, machines::UPGRADE_ADVICE};
+use super::{ProblemText, causes::describe_cause};
 use crate::{
     advice::{Cure, sentences::with_details},
-    policy::JOBS_SINCE,
     units::duration_text,
 };
 
@@ -48,8 +47,6 @@ pub enum LatenessCause {
     Idle(IdleReason),
     /// A backup is running, and may wait for this cause.
     Running(Option<Cause>),
-    /// The machine's program does not know jobs.
-    ProgramTooOld,
     /// The machine last reported at this time.
     Silent(UnixMillis),
     Waiting(Cause),
@@ -71,9 +68,6 @@ impl LatenessCause {
             Self::Idle(idle) => problem.cause("No backup is scheduled on the machine.").step(idle.advice(client)),
             Self::Running(Some(cause)) => explained(problem, "The running backup is waiting because", cause),
             Self::Running(None) => problem.cause("A backup is running now.").step("Wait for it to finish."),
-            Self::ProgramTooOld => {
-                problem.cause(format!("Jobs need nuthatch {JOBS_SINCE} or later.")).step(UPGRADE_ADVICE)
-            }
             Self::Silent(at) => problem
                 .explain(format!("The client last reported at {}.", at.utc()))
                 .step("Check whether the machine is off or offline.")

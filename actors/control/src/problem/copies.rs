@@ -194,7 +194,7 @@ pub fn failed_check(copy: &str, error: &str) -> HealthIssue {
 /// The way in which a copy can get the data that it lacks.
 #[derive(Debug, Clone, Copy)]
 pub enum MissingDataSource {
-    /// An older leader has not recorded the damage.
+    /// The ledger has only a count of the damage.
     Unknown,
     /// The primary lacks it too.
     AlsoMissingInPrimary,
@@ -212,9 +212,7 @@ pub fn incomplete(copy: &str, snapshots: u64, is_exact: bool, gap: MissingDataSo
     ));
     let run = Cure::RunCopy(copy);
     let problem = match gap {
-        MissingDataSource::Unknown => {
-            problem.step(format!("Once all orchestrators run 0.6.0, {run} finds out which ones."))
-        }
+        MissingDataSource::Unknown => problem.step(format!("Run {run} to find out which ones.")),
         MissingDataSource::AlsoMissingInPrimary => problem
             .step("The primary lacks that data too. Follow the advice for the machines whose snapshots are damaged.")
             .otherwise("This warning then ends, or asks for a round."),

@@ -14,14 +14,12 @@ const DIVIDE_FLEET_ADVICE: &str = "divide the fleet between two clusters, as doc
 
 /// The issue of a ledger backup that approaches its limit of volumes. The first remedy that applies is the next step.
 /// `unpruned` is a storage that is in use and never pruned.
-pub fn ledger_backup(volumes: usize, needs_upgrade: bool, unpruned: Option<&str>, severity: Severity) -> HealthIssue {
-    let upgrade = needs_upgrade
-        .then(|| "Upgrade every orchestrator, so that prunes can drop the records of old snapshots.".to_owned());
+pub fn ledger_backup(volumes: usize, unpruned: Option<&str>, severity: Severity) -> HealthIssue {
     let prune = unpruned.map(|storage| {
         format!("Run {}: a storage that is never pruned keeps a record of every backup.", Cure::EnablePrunes(storage))
     });
     let shrink = "If the number still grows, back up less often or keep fewer snapshots.".to_owned();
-    let mut steps = upgrade.into_iter().chain(prune).chain([shrink]);
+    let mut steps = prune.into_iter().chain([shrink]);
     let problem =
         ProblemText::new(format!("The ledger backup uses {volumes} of its {} volumes.", limits::LEDGER_VOLUMES_MAX))
             .cause("At the limit, the ledger is no longer backed up.")

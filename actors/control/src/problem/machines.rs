@@ -42,8 +42,6 @@ pub struct HoldDetails {
     pub at: UnixMillis,
     pub reason: KeepReason,
     pub is_damaged: bool,
-    /// The policy revision that added exclusions at that time.
-    pub revision: Option<u64>,
     /// The other held snapshots, each with its date.
     pub others: Vec<String>,
     /// `None` if every held snapshot is from after a loss.
@@ -80,7 +78,7 @@ impl HoldRestore {
 /// The issue of a snapshot that is kept from expiring because later backups lack its data. Replaced data is critical,
 /// because ransomware may be at work.
 pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
-    let HoldDetails { id, at, reason, is_damaged, revision, others, restore, is_locked_out } = hold;
+    let HoldDetails { id, at, reason, is_damaged, others, restore, is_locked_out } = hold;
     let loss = match reason {
         KeepReason::BeforeChange => "have replaced or lost more files than is usual",
         KeepReason::BeforeMissingSource => "lack a source or disk that earlier ones have",
@@ -121,19 +119,12 @@ pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
     } else {
         String::new()
     };
-    let problem = match revision {
-        Some(revision) => problem
-            .cause(format!("The likely cause is policy revision {revision}, which added exclusions at that time."))
-            .step(release)
-            .otherwise(format!("{check}{caveat} {restore}"))
-            .otherwise(lock_out),
-        None => problem
-            .step(format!("{check} {restore}"))
-            .otherwise(lock_out)
-            .otherwise(caveat.trim_start())
-            .otherwise(release),
-    };
-    problem.into_issue_as(IssueKind::Held, severity)
+    problem
+        .step(format!("{check} {restore}"))
+        .otherwise(lock_out)
+        .otherwise(caveat.trim_start())
+        .otherwise(release)
+        .into_issue_as(IssueKind::Held, severity)
 }
 
 /// The state of a machine whose keys are revoked. It is no health issue, because an admin has asked for it.

@@ -51,7 +51,7 @@ impl ProblemText {
         Self { headline: headline.into(), ..Self::default() }
     }
 
-    /// Reads the text and the advice of a health issue. Those of releases before 0.6.0 have no fold.
+    /// Reads the text and the advice of a health issue.
     pub fn from_issue_text(text: &str, advice: &str) -> Self {
         let (shown, explanation) = split_details(text);
         let (headline, cause) = first_sentence(shown);
@@ -116,7 +116,7 @@ impl ProblemText {
         joined([&self.explanation, &self.alternatives])
     }
 
-    /// The text of a health issue. It is complete, because scripts and older programs read it.
+    /// The text of a health issue. It is complete, because scripts read it.
     pub fn text(&self) -> String {
         with_details(&self.summary(), &self.explanation)
     }

@@ -60,13 +60,8 @@ fn causes() -> Vec<Cause> {
 
 fn of_backups() -> Vec<HealthIssue> {
     let idle = [IdleReason::LockedOut, IdleReason::Stopped(System::Linux), IdleReason::Stopped(System::Windows)];
-    let others = [
-        LatenessCause::Running(None),
-        LatenessCause::ProgramTooOld,
-        LatenessCause::Silent(AT),
-        LatenessCause::Manual,
-        LatenessCause::Unknown,
-    ];
+    let others =
+        [LatenessCause::Running(None), LatenessCause::Silent(AT), LatenessCause::Manual, LatenessCause::Unknown];
     let with_cause = [
         LatenessCause::Running(Some(Cause::STORAGE_FULL)),
         LatenessCause::Waiting(Cause::OUTSIDE_WINDOW),
@@ -105,19 +100,10 @@ fn of_backups() -> Vec<HealthIssue> {
 }
 
 fn of_machines() -> Vec<HealthIssue> {
-    let hold = |reason, revision| {
+    let hold = |reason| {
         let others = vec![format!("77c0aa12 of {}", AT.utc())];
         let restore = Some(HoldRestore { id: None, included: Vec::new(), further: vec!["77c0aa12 (job usb)".into()] });
-        HoldDetails {
-            id: "3fa9bb34".into(),
-            at: AT,
-            reason,
-            is_damaged: true,
-            revision,
-            others,
-            restore,
-            is_locked_out: false,
-        }
+        HoldDetails { id: "3fa9bb34".into(), at: AT, reason, is_damaged: true, others, restore, is_locked_out: false }
     };
     let raise = format!("An admin can raise the quota with {}.", Cure::SetPolicy("client:laptop", "quota=4GB"));
     let exceeded = ExceededQuota { text: "This client stores 2.0 GB, and its quota is 2.0 GB.".into(), advice: raise };
@@ -125,9 +111,9 @@ fn of_machines() -> Vec<HealthIssue> {
     vec![
         machines::damaged(PC, true, &Rescue::Copies(vec!["usb".into(), "far".into()])),
         machines::damaged(PC, false, &Rescue::Copies(Vec::new())),
-        machines::held(PC, &hold(KeepReason::BeforeChange, None)),
-        machines::held(PC, &hold(KeepReason::BeforeMissingSource, Some(7))),
-        machines::held(PC, &HoldDetails { is_locked_out: true, ..hold(KeepReason::BeforeChange, None) }),
+        machines::held(PC, &hold(KeepReason::BeforeChange)),
+        machines::held(PC, &hold(KeepReason::BeforeMissingSource)),
+        machines::held(PC, &HoldDetails { is_locked_out: true, ..hold(KeepReason::BeforeChange) }),
         machines::mostly_excluded(PC, "3fa9bb34", AT),
         machines::forgotten_by_owner(PC, 2),
         machines::over_quota(&exceeded),
@@ -279,7 +265,7 @@ fn of_cluster() -> Vec<HealthIssue> {
         cluster::tokens_overused("1 token"),
         cluster::clients_cloned("A client is"),
         cluster::leases_overdue("2 leases"),
-        limits::ledger_backup(200, false, Some("main"), Warning),
+        limits::ledger_backup(200, Some("main"), Warning),
         limits::policies(900, 80),
         limits::signed_records(750_000),
         limits::alerts(15_000),

@@ -10,7 +10,7 @@ use protocol::{
     ids::{ClientId, RepositoryId},
     limits,
     record::Storage,
-    replicated::{PruneStep, cluster_version},
+    replicated::PruneStep,
     time::UnixMillis,
 };
 
@@ -26,9 +26,6 @@ impl DropCutoffs {
     /// A round also returns the commits that only its copy has. So a run takes these times before it looks for unknown
     /// commits, and none that a copy holds can end up below a floor unseen.
     pub fn of(records: &RecordSet, ledger: &Ledger, repository: &RepositoryId, now: UnixMillis) -> Option<Self> {
-        if ledger.cluster_version() < cluster_version::FLOORS {
-            return None;
-        }
         let mut times = Self::at(now);
         for copy in records.storage(repository).map(Storage::copies)? {
             let round = ledger.location_state(repository, copy.slot).round?;

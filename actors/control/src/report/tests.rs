@@ -1,9 +1,7 @@
 use jiff::tz::TimeZone;
 use protocol::{
     record::{Channel, Payload, Selector, Target},
-    replicated::{
-        Applied, CheckScope, Command, Condition, HealthIssue, IssueKind, PassedCheck, Severity, cluster_version,
-    },
+    replicated::{Applied, CheckScope, Command, Condition, HealthIssue, IssueKind, PassedCheck, Severity},
     wire::{FleetReport, Health},
 };
 
@@ -231,16 +229,6 @@ fn each_target_gets_each_week_once_whichever_replica_leads() {
 
     assert_eq!(world.deliver(MONDAY + 700 * DAY).len(), 2);
     assert_eq!(world.owed(MONDAY + 14 * DAY).len(), 2, "clocks that were wrong do not stop the reports");
-}
-
-#[test]
-fn no_report_is_sent_while_the_log_cannot_record_it() {
-    let mut world = World { ledger: enrolled(1), ..World::new(0) };
-    testing::raise_to(&mut world.ledger, cluster_version::COPIES);
-    world.add_target("ops", true);
-    assert_eq!(world.owed(MONDAY), []);
-    let change = weekly::sent_change(world.records.alert_targets().next().unwrap().0, WEEK);
-    apply(&mut world.ledger, MONDAY, Command::UpdateAlerts { changes: vec![change] }).unwrap_err();
 }
 
 #[test]

@@ -14,7 +14,6 @@ use protocol::{
     replicated::{
         AlertChange,
         audit::{AccessChange, Act},
-        cluster_version,
     },
     time::UnixMillis,
     wire::{FleetReport, ReportPeriod},
@@ -46,9 +45,8 @@ pub fn targets_awaiting_report(records: &RecordSet, ledger: &Ledger, week: Repor
     };
     let targets: Vec<Target> = records.alert_targets().filter(is_owed).map(|(target, _)| target.clone()).collect();
 
-    let can_record = ledger.cluster_version() >= cluster_version::RECOVERY && !ledger.is_importing();
     let had_machines = || ledger.enrollments().any(|enrollment| ledger.corrected_time(enrollment.at) < week.until);
-    if !targets.is_empty() && can_record && had_machines() { targets } else { Vec::new() }
+    if !targets.is_empty() && !ledger.is_importing() && had_machines() { targets } else { Vec::new() }
 }
 
 /// The change that records that a target has the report of a week.

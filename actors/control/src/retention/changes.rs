@@ -38,7 +38,7 @@ pub struct MeasuredBackup<'a> {
     pub at: UnixMillis,
     /// Its size.
     pub size: TreeSize,
-    /// None if it was measured below cluster version 9.
+    /// None if the ledger has only its extent.
     pub comparison: Option<&'a Comparison>,
     /// Whether an admin has confirmed its losses by releasing the holds.
     pub is_released: bool,
@@ -126,7 +126,7 @@ pub struct SeriesChanges {
     summarized_through: u64,
     /// The marks of [`Coverage::NEW_DEFAULTS`] that the snapshots so far have.
     pub(super) adopted_defaults: BTreeSet<u64>,
-    /// The snapshots that began or continued a hold. Those measured below cluster version 10 have no stored finding.
+    /// The snapshots that began or continued a hold. Some old ones have no stored finding.
     pub(super) attacked: BTreeSet<u64>,
     /// The snapshots that are held beside the loss of another series. Only a comparison can show that their data is back.
     pub(super) held_beside_loss: Vec<u64>,
@@ -169,7 +169,7 @@ impl SeriesChanges {
     pub(super) fn encode(self) -> Blob {
         let excluded: Vec<u64> = self.bases().map(|base| base.excluded).collect();
         let mut bytes = codec::encode(&self.trackers.map(LossTracker::into_stored));
-        // Release 0.5.0 refuses further bytes, and exclusions are recorded only once no orchestrator runs it.
+        // Every replica must encode the same bytes as those in stored ledgers, which end here without exclusions.
         if excluded.iter().any(|amount| *amount > 0) {
             codec::append(&excluded, &mut bytes);
         }

@@ -16,7 +16,7 @@ use protocol::{
     job::JobId,
     limits,
     record::{Payload, Record, Subject},
-    replicated::{SnapshotRecord, cluster_version},
+    replicated::SnapshotRecord,
     time::UnixMillis,
 };
 
@@ -131,7 +131,7 @@ impl ClientHolds {
         damaged: &BTreeSet<SnapshotId>,
     ) -> Self {
         let mut holds = Self::default();
-        if jobs.is_empty() || ledger.cluster_version() < cluster_version::HOLDS {
+        if jobs.is_empty() {
             return holds;
         }
         let MeasuredSeries { series: mut all_series, awaiting_measurement: pending } =

@@ -34,7 +34,7 @@ use protocol::{
     ids::{ClientId, LeaseId, SnapshotId},
     limits,
     record::{Payload, Subject},
-    replicated::{Disposition, Expiry, Forgotten, ForgottenBy, SnapshotRecord, cluster_version},
+    replicated::{Disposition, Expiry, Forgotten, ForgottenBy, SnapshotRecord},
     time::UnixMillis,
 };
 
@@ -102,8 +102,6 @@ pub struct RetentionHistory {
     read_by_recovery: Vec<SnapshotId>,
     /// The last lease whose imports are accepted.
     imports_accepted_through: Option<LeaseId>,
-    /// Whether backups displace imports. Older orchestrators would take that for a forged expiry.
-    backups_displace_imports: bool,
 }
 
 impl RetentionHistory {
@@ -164,7 +162,6 @@ impl RetentionHistory {
                 .and_then(|stored| stored.report.unfinished_recovery())
                 .unwrap_or_default(),
             imports_accepted_through: accepted,
-            backups_displace_imports: ledger.cluster_version() >= cluster_version::REWRITES,
         })
     }
 
@@ -394,8 +391,7 @@ impl RetentionHistory {
             let reasons = match self.rules.rules_of(&series) {
                 None => vec![BTreeSet::from([KeepReason::RemovedJob]); dated.len()],
                 Some(rules) if is_import => {
-                    let backups =
-                        if self.backups_displace_imports { by_series.get(&(repository, series, false)) } else { None };
+                    let backups = by_series.get(&(repository, series, false));
                     rules.reasons_of_imports(dated, backups.map_or(&[][..], |(_, backups)| backups))
                 }
                 Some(rules) => rules.reasons(dated),

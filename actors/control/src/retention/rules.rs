@@ -92,8 +92,8 @@ pub enum KeepReason {
 }
 
 impl KeepReason {
-    /// Whether an integrity check may accuse a leader that has ignored this reason. Releases before 0.6.0 do not know
-    /// `FirstOfPeriod`, and a later snapshot can give that reason to one that has expired rightly.
+    /// Whether an integrity check may accuse a leader that has ignored this reason. A later snapshot can give
+    /// `FirstOfPeriod` to one that has expired rightly.
     pub(super) fn is_binding(self) -> bool {
         self != Self::FirstOfPeriod
     }

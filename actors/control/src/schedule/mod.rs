@@ -149,7 +149,7 @@ pub struct ScheduleProgress {
     schedule: String,
     /// The number of consecutive failures.
     failures: u32,
-    /// The due time of the next run. Releases before 0.6.0 record it only for a retry.
+    /// The due time of the next run, if one was recorded.
     planned: Option<UnixMillis>,
 }
 

@@ -32,7 +32,7 @@ pub struct SeriesNote {
 }
 
 impl SeriesNote {
-    /// The note in a manifest. Imports and releases before 0.6.0 write none.
+    /// The note in a manifest. Imports and some old snapshots have none.
     pub fn of(manifest: &Manifest) -> Option<Self> {
         manifest.more.read("manifest", TAG).ok().flatten()
     }

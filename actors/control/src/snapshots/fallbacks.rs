@@ -1,7 +1,7 @@
 //! Finds the originals that must stand in for rewritten snapshots in a location that lacks those.
 //!
 //! Invariant: every location that had a snapshot restores it or its replacement (I27). A rewrite has no link before an
-//! admin has signed one, and none at all below cluster version 11, so it is also recognized by its series and time.
+//! admin has signed one, which old rewrites never got, so it is also recognized by its series and time.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Durations and sizes in the form that signed policies hold: a whole number and one unit.
 //!
-//! Invariant: these parsers accept exactly what release 0.1.0 accepts, because its clients parse policy text themselves
-//! and ignore a setting that they cannot read. New spellings belong in the parent module.
+//! Invariant: these parsers never accept more or less, because they give signed policies their meaning. New spellings
+//! belong in the parent module.
 
 use std::time::Duration;
 

@@ -18,7 +18,7 @@ use protocol::{
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
-use crate::policy::Values;
+use crate::{overlap::PREVIOUS_RELEASE, policy::Values};
 
 /// The longest backoff between two attempts.
 const BACKOFF_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -27,8 +27,6 @@ const BACKOFF_MAX: Duration = Duration::from_secs(24 * 3600);
 const UNDO_SECS: u64 = 30 * 24 * 3600;
 /// The number of consecutive starts without a clean shutdown after which a new program is rolled back.
 pub const STARTS_MAX: u8 = 3;
-/// The first release that uses a hybrid key. An earlier one would encrypt the machine's keys with X25519 alone.
-const HYBRID_KEY_SINCE: Version = Version::new(0, 8, 0);
 
 impl Values {
     /// The version that a machine is to have.
@@ -108,8 +106,6 @@ pub struct UpgradeGoal<'a> {
     pub delay: Duration,
     /// The start of the last backup, if it succeeded.
     pub last_backup_at: Option<UnixMillis>,
-    /// Whether the machine has seen a hybrid key of its domain.
-    pub has_hybrid_key: bool,
 }
 
 impl VersionChange {
@@ -131,8 +127,8 @@ impl UpgradeState {
         let undoes = |target| {
             undoable.as_ref().is_some_and(|range| range.end == *goal.running_version && range.contains(target))
         };
-        // Only the root key may take a hybrid key away, and a policy needs only an admin.
-        let safe_target = goal.target_version.filter(|target| !goal.has_hybrid_key || **target >= HYBRID_KEY_SINCE);
+        // The orchestrators would refuse the machine, and such a program would not use its domain's hybrid key.
+        let safe_target = goal.target_version.filter(|target| **target >= PREVIOUS_RELEASE);
         let Some(target) = safe_target.filter(|target| *target > goal.running_version || undoes(*target)) else {
             self.pending = None;
             return false;

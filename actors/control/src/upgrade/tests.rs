@@ -18,7 +18,6 @@ fn plan(upgrades: &mut UpgradeState, (own, wanted): (&str, &str), terms: u8, hou
             settings_hash: Hash([terms; 32]),
             delay: RETRY,
             last_backup_at: None,
-            has_hybrid_key: false,
         },
         at(hours),
     )
@@ -94,12 +93,12 @@ fn only_the_last_upgrade_is_undone_and_that_at_once() {
 }
 
 #[test]
-fn no_downgrade_takes_a_hybrid_key_away() {
+fn no_downgrade_goes_below_the_previous_release() {
     let mut upgrades = UpgradeState::default();
     install(&mut upgrades, ("0.7.0", "0.9.0"));
     start(&mut upgrades, "0.9.0");
     let own = Version::new(0, 9, 0);
-    let goes = |minor: u64, has_hybrid_key: bool| {
+    let goes = |minor: u64| {
         let target = Version::new(0, minor, 0);
         let goal = UpgradeGoal {
             running_version: &own,
@@ -107,11 +106,10 @@ fn no_downgrade_takes_a_hybrid_key_away() {
             settings_hash: Hash([0; 32]),
             delay: RETRY,
             last_backup_at: None,
-            has_hybrid_key,
         };
         upgrades.clone().plan(goal, at(3))
     };
-    assert_eq!([goes(7, false), goes(7, true), goes(8, true)], [true, false, true]);
+    assert_eq!([goes(7), goes(8)], [false, true]);
 }
 
 #[test]
@@ -131,7 +129,6 @@ fn crashing_upgrade_is_rolled_back_and_not_retried_for_a_day() {
             settings_hash: Hash([0; 32]),
             delay: RETRY,
             last_backup_at: Some(at(2)),
-            has_hybrid_key: false,
         },
         at(3),
     );

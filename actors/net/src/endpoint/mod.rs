@@ -203,14 +203,10 @@ impl QuicEndpoint {
         pace: KeepAlivePace,
         timeout: Duration,
     ) -> Result<PeerConnection, Failure> {
-        let mut referral: SocketAddr = match peer.call(wire::GetReferral {}, timeout).await {
-            Ok(Some(referral)) => referral
-                .parse()
-                .map_err(|_| Failure::retry("an orchestrator sent an invalid address for administrative commands"))?,
-            // An older program has one address.
-            Ok(None) | Err(Failure { code: Code::Invalid, .. }) => return Ok(peer),
-            Err(failure) => return Err(failure),
-        };
+        let Some(referral) = peer.call(wire::GetReferral {}, timeout).await? else { return Ok(peer) };
+        let mut referral: SocketAddr = referral
+            .parse()
+            .map_err(|_| Failure::retry("an orchestrator sent an invalid address for administrative commands"))?;
         if referral.ip().is_unspecified() {
             referral.set_ip(peer.connection().remote_address().ip().to_canonical());
         }

@@ -3,7 +3,6 @@
 //! Invariant: a node is trusted as an orchestrator only if its key is in a root-signed keyset that is no older than any
 //! seen before. Calls are idempotent, so they can be retried at another orchestrator.
 
-mod cluster_version;
 mod connect;
 mod first_dial;
 mod reachability;

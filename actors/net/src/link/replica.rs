@@ -75,7 +75,11 @@ impl ClusterLink {
         let needs = if matches!(query, ReplicaQuery::View(_)) { newest_listed } else { None };
         let read = ReadReplica { query, needs };
 
-        let mut answer = self.with_failover(|peer| read_replica(peer, read.clone())).await?;
+        let ask = |peer: PeerConnection| {
+            let read = read.clone();
+            async move { peer.call(read, CALL_TIMEOUT).await }
+        };
+        let mut answer = self.with_failover(ask).await?;
         if answer.isolated_at.is_some() && self.begin_search() {
             answer = self.search_for_quorum(&read, answer).await?;
         }
@@ -137,23 +141,8 @@ impl ClusterLink {
 
     async fn read_replica_at(&self, address: &str, read: &ReadReplica) -> Result<ReplicaAnswer, Failure> {
         let (peer, _) = self.dial_and_verify(address).await?;
-        let answer = read_replica(peer.clone(), read.clone()).await;
+        let answer = peer.call(read.clone(), CALL_TIMEOUT).await;
         peer.close();
         answer
     }
-}
-
-async fn read_replica(peer: PeerConnection, read: ReadReplica) -> Result<ReplicaAnswer, Failure> {
-    match peer.call(read.clone(), CALL_TIMEOUT).await {
-        // Releases up to 0.4.0 do not know the call, and answer the original one only with a quorum.
-        Err(failure) if failure.code == Code::Invalid => {}
-        answer => return answer,
-    }
-    let data = match read.query {
-        ReplicaQuery::Snapshots(call) => ReplicaData::Snapshots(peer.call(call, CALL_TIMEOUT).await?),
-        ReplicaQuery::View(call) => ReplicaData::View(peer.call(call, CALL_TIMEOUT).await?),
-        ReplicaQuery::Attests(call) => ReplicaData::Attests(peer.call(call, CALL_TIMEOUT).await?),
-        ReplicaQuery::Review(call) => ReplicaData::Review(peer.call(call, CALL_TIMEOUT).await?),
-    };
-    Ok(ReplicaAnswer { isolated_at: None, data })
 }

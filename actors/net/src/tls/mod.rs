@@ -120,8 +120,7 @@ pub fn peer_key(connection: &quinn::Connection) -> Option<PublicKey> {
     key_of(&peer_certificate(connection)?)
 }
 
-/// Identifies one running process among those that hold a key, by the hash of its certificate. All
-/// processes of release 0.1.0 that hold a key have the same id.
+/// Identifies one running process among those that hold a key, by the hash of its certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProcessId(Option<Hash>);
 

@@ -100,7 +100,6 @@ pub async fn read(
         repository: RepositoryId([0; RepositoryId::LEN]),
         relocated_storage: None,
         location_states,
-        cluster_version: head.level,
         records,
         secrets,
         items: ledger.export_items().collect(),

@@ -111,7 +111,6 @@ mod tests {
             repository: REPOSITORY,
             relocated_storage: None,
             location_states: Default::default(),
-            cluster_version: 1,
             records: RecordSet::new(ClusterId::of_root(&root), root),
             secrets: Default::default(),
             items: Vec::new(),

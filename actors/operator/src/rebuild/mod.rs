@@ -35,7 +35,7 @@ use protocol::{
     ids::RepositoryId,
     names::ObjectName,
     record::{Committed, Keyset, Location, SecretId, Slot, Storage, StorageCredential, StorageFlag, TunnelUrl},
-    replicated::{LocationState, SnapshotRecord, cluster_version, ledger::Item},
+    replicated::{LocationState, SnapshotRecord, ledger::Item},
     time::UnixMillis,
 };
 
@@ -108,8 +108,6 @@ pub struct RecoveredCluster {
     relocated_storage: Option<Storage>,
     /// The state of each location in the backup.
     location_states: BTreeMap<(RepositoryId, Slot), LocationState>,
-    /// The lost log's cluster version.
-    cluster_version: u8,
     records: RecordSet,
     secrets: BTreeMap<SecretId, Committed>,
     items: Vec<Item>,
@@ -193,13 +191,6 @@ impl RecoveredCluster {
 
         recovered.excluded_locations = comparison.excluded_locations(&recovered)?;
         recovered.other_locations = Box::pin(comparison.compare(&recovered)).await?;
-        // The items that were added above may need a higher cluster version than the lost log had.
-        if recovered.items.iter().any(Item::is_about_retention) {
-            recovered.cluster_version = recovered.cluster_version.max(cluster_version::RETENTION);
-        }
-        if recovered.items.iter().any(Item::is_imported_snapshot) {
-            recovered.cluster_version = recovered.cluster_version.max(cluster_version::HISTORY);
-        }
         let next_incarnation = recovered.incarnation.checked_add(1);
         recovered.incarnation =
             next_incarnation.ok_or_else(|| Failure::internal("this ledger has been rebuilt too many times"))?;

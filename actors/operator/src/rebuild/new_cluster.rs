@@ -1,7 +1,5 @@
 //! Adopts the new orchestrators of a rebuild, and imports the recovered ledger into them.
 
-use std::time::Duration;
-
 use actors_net::{KeepAlivePace, QuicEndpoint, TrustAnchors, identity::NodeIdentity, wildcard_address_for};
 use env::Env;
 use probe::Point;
@@ -15,16 +13,13 @@ use protocol::{
         Admin, Committed, Keyset, Payload, PolicyIndex, Record, SecretId, SignedRecord, Storage, StorageCredential,
         StorageFlag, Subject, Version,
     },
-    replicated::{
-        cluster_version,
-        ledger::{Charter, EMPTY_DIGEST, Item, extend_digest},
-    },
+    replicated::ledger::{Charter, EMPTY_DIGEST, Item, extend_digest},
     wire,
 };
 
 use super::{RebuiltCluster, RecoveredCluster};
 use crate::{
-    AdoptionCandidate, CALL_TIMEOUT, ClusterRoster, Operator, RETRY_DELAY,
+    AdoptionCandidate, CALL_TIMEOUT, ClusterRoster, Operator,
     adoption::{adopt_one, has_same_members, verify_candidates},
     records::split_into_batches,
 };
@@ -33,8 +28,6 @@ use crate::{
 const IMPORT_BYTES: usize = 128 << 10;
 /// The most incarnations that one rebuild starts.
 const NEW_INCARNATIONS_MAX: usize = 3;
-/// The time that the new log may take to reach the lost one's cluster version.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Secrets that are sealed and handed over at once.
 const SECRETS_AT_ONCE: usize = 32;
 
@@ -139,8 +132,6 @@ impl RecoveredCluster {
             probe::sometimes("a rebuild finds that an earlier one has handed over everything");
             return Self::finish_rotations(operator, root).await;
         }
-        // Orchestrators refuse a storage with copies until the cluster version allows them.
-        self.await_cluster_version(operator).await?;
         for records in split_into_batches(self.records_to_import(operator).into_iter()) {
             operator.call(wire::Submit { records }).await?;
         }
@@ -197,24 +188,6 @@ impl RecoveredCluster {
             operator.deliver_secrets(&domain).await?;
         }
         operator.await_roster_change().await
-    }
-
-    /// Waits until the new log has reached the lost one's cluster version.
-    async fn await_cluster_version(&self, operator: &Operator) -> Result<(), Failure> {
-        let deadline = operator.env.clock.monotonic() + VERSION_TIMEOUT;
-        while self.cluster_version >= cluster_version::KEYS_CHANGE
-            && operator.call(wire::GetVersions {}).await?.active < Some(self.cluster_version)
-        {
-            if operator.env.clock.monotonic() >= deadline {
-                return Err(Failure::retry(format!(
-                    "the new cluster has not reached cluster version {}: all of its orchestrators must be running, \
-                     with a nuthatch at least as new as that of the lost ones",
-                    self.cluster_version
-                )));
-            }
-            operator.env.clock.sleep(RETRY_DELAY).await;
-        }
-        Ok(())
     }
 
     /// Whether the import is already complete, because an earlier attempt was interrupted only after it.

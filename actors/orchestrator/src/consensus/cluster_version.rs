@@ -8,6 +8,7 @@ use std::sync::{
     atomic::{AtomicU8, Ordering},
 };
 
+use control::ledger::min_cluster_version;
 use openraft::EntryPayload;
 use protocol::{
     failure::Failure,
@@ -29,14 +30,9 @@ impl VersionMarker {
         if versions.supports(highest) {
             return Ok(Self { supported: versions, highest: Arc::new(AtomicU8::new(highest)) });
         }
-        let remedy = if highest > versions.last {
-            "run the newer version of nuthatch that wrote it"
-        } else {
-            "upgrade nuthatch in smaller steps, as the changelog describes"
-        };
         Err(Failure::invalid(format!(
-            "the Raft log in {directory} is at cluster version {highest}, but this program supports {versions}: \
-             {remedy}; nothing was changed"
+            "the Raft log in {directory} is at cluster version {highest}, but this program supports {versions}: run \
+             the newer version of nuthatch that wrote it; nothing was changed"
         )))
     }
 
@@ -73,7 +69,7 @@ impl VersionMarker {
 
     /// Refuses entries that this program does not know.
     pub fn check_entries(&self, entries: &[RaftEntry]) -> Result<(), Failure> {
-        entries.iter().flat_map(commands_of).try_for_each(|command| self.check_supported(command.min_cluster_version()))
+        entries.iter().flat_map(commands_of).try_for_each(|command| self.check_supported(min_cluster_version(command)))
     }
 }
 

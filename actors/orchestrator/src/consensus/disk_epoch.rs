@@ -39,7 +39,7 @@ fn file_identity(disk: &dyn Disk, name: &str) -> Option<(u64, i128)> {
 
 /// The contents of `RECORD_FILE`, as they should be now.
 ///
-/// A copy from a release up to 0.4.0 has neither of the two files, so restoring it leaves them as they are. It does
+/// An old copy of the directory may have neither of the two files, so restoring it leaves them as they are. It does
 /// bring back the generation of an earlier start.
 fn current_record(disk: &dyn Disk) -> Option<EpochRecord> {
     let (inode, born_ns) = file_identity(disk, EPOCH_FILE)?;

@@ -7,11 +7,7 @@
 
 use std::time::Duration;
 
-use protocol::{
-    failure::{Code, Failure},
-    ids::NodeId,
-    wire,
-};
+use protocol::{failure::Failure, ids::NodeId, wire};
 
 use super::{RaftLog, early_election::LEADER_LEASE_WAIT, types::Raft};
 
@@ -55,16 +51,8 @@ impl RaftLog {
         let transfer = async {
             let _no_writes = core.write_lock.write().await;
             let _abstention = ElectionAbstention::begin(&core.raft);
-            let mut remaining = successors.to_vec();
-            loop {
-                let node = self.first_with_whole_log(&remaining).await?;
-                remaining.retain(|(_, other)| *other != node);
-                match core.peers.call(node, wire::TakeOver {}, HANDOVER_TIMEOUT).await {
-                    // An older release does not know the call.
-                    Err(failure) if failure.code == Code::Invalid && !remaining.is_empty() => {}
-                    answer => return answer.map(|()| node),
-                }
-            }
+            let node = self.first_with_whole_log(successors).await?;
+            core.peers.call(node, wire::TakeOver {}, HANDOVER_TIMEOUT).await.map(|()| node)
         };
         let timed_out = |_| Failure::retry("no other orchestrator took over in time");
         tokio::time::timeout(HANDOVER_TIMEOUT, transfer).await.map_err(timed_out)?

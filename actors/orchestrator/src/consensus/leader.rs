@@ -1,5 +1,6 @@
 //! Writes and linearizable reads at the leader, which is this node or a peer that they are forwarded to.
 
+use control::ledger::min_cluster_version;
 use openraft::error::{ClientWriteError, RaftError};
 use protocol::{
     failure::Failure,
@@ -54,14 +55,14 @@ impl RaftCore {
         let version = self.ledger.read().cluster_version();
         let is_unsupported = |command: &&Command| match command {
             Command::RaiseVersion { level, .. } => !self.supported_versions.supports(*level),
-            command => command.min_cluster_version() > version,
+            command => min_cluster_version(command) > version,
         };
         match commands.iter().find(is_unsupported) {
             None => Ok(()),
             Some(command) => Err(Failure::retry(format!(
                 "this needs cluster version {}, but this orchestrator is at {version}: try again after all \
                  orchestrators are upgraded",
-                command.min_cluster_version()
+                min_cluster_version(command)
             ))),
         }
     }

@@ -14,7 +14,7 @@ use std::{
 use actors_net::PeerDialer;
 use control::voting::promises::{VoterPromises, has_forgotten_promise};
 use protocol::{
-    failure::{Code, Failure},
+    failure::Failure,
     ids::NodeId,
     wire::{GetPromise, Promise},
 };
@@ -121,7 +121,8 @@ impl PromiseTracker {
         if lock(&self.0.consulted).contains(&node) {
             return Ok(());
         }
-        let remembered = interpret_reply(peers.call(node, GetPromise { voter: self.0.voter }, PEER_TIMEOUT).await)?;
+        // No response is an error, since the peer may remember anything.
+        let remembered = peers.call(node, GetPromise { voter: self.0.voter }, PEER_TIMEOUT).await?;
         let kept = self.0.own_promise;
         let mut consulted = lock(&self.0.consulted);
         // A concurrent call may have finished first. This reply may then include promises made since startup.
@@ -145,26 +146,4 @@ impl PromiseTracker {
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Interprets a `GetPromise` reply. No response is an error, since the peer may remember anything.
-fn interpret_reply(answer: Result<Option<Promise>, Failure>) -> Result<Option<Promise>, Failure> {
-    match answer {
-        // An older program that does not know this call.
-        Err(failure) if failure.code == Code::Invalid => Ok(None),
-        answer => answer,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unanswered_promise_query_is_an_error() {
-        assert!(interpret_reply(Err(Failure::retry("nobody there"))).is_err());
-        assert_eq!(interpret_reply(Err(Failure::invalid("what is this?"))), Ok(None));
-        let promise = Promise::default();
-        assert_eq!(interpret_reply(Ok(Some(promise))), Ok(Some(promise)));
-    }
 }

@@ -11,11 +11,7 @@ use std::{
 use actors_net::shared::SingleWriter;
 use control::voting::quorum::LeaderSupport;
 use env::Clock;
-use protocol::{
-    failure::{Code, Failure},
-    ids::NodeId,
-    wire,
-};
+use protocol::{failure::Failure, ids::NodeId, wire};
 
 use super::{RaftCore, RaftLog, retries};
 
@@ -182,16 +178,10 @@ impl RaftLog {
         let core = &self.core;
         let RaftRoles { vote, leader, voters } = core.roles();
         let Some((_, node)) = leader.filter(|(voter, _)| *voter != core.voter) else { return };
-        let acknowledging = match core.peers.call(node, wire::GetAcknowledgements {}, ACKNOWLEDGEMENT_LIFETIME).await {
-            Ok(reported) => reported.into_iter().filter(|voter| voters.contains_key(voter)).collect(),
-            // A leader of an older release does not know the call, so the voters that this node hears stand in.
-            Err(failure) if failure.code == Code::Invalid => voters
-                .iter()
-                .filter(|(voter, node)| core.is_responsive(**voter, **node))
-                .map(|(voter, _)| *voter)
-                .collect(),
-            Err(_) => return,
+        let Ok(reported) = core.peers.call(node, wire::GetAcknowledgements {}, ACKNOWLEDGEMENT_LIFETIME).await else {
+            return;
         };
+        let acknowledging = reported.into_iter().filter(|voter| voters.contains_key(voter)).collect();
 
         let received_at = core.env.clock.monotonic();
         core.acknowledgements

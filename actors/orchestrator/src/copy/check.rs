@@ -51,7 +51,7 @@ impl LocationTask {
         for _ in 0..CHECK_PASSES_MAX {
             let recorded = CopyContents::of(&self.location_state()?).damage().clone();
             damage = Box::pin(self.find_damage(began, &recorded, hints)).await?;
-            if damage == recorded || !self.can_record_copy_damage() {
+            if damage == recorded {
                 break;
             }
             self.commit_step(CopyStep::Checked { damage: Box::new(damage.clone()), examined: recorded.unchecked })
@@ -78,14 +78,9 @@ impl LocationTask {
     /// The number of missing and corrupt objects, if the copy is incomplete because of them. `before` is the copy's
     /// state before this damage was recorded.
     pub(super) fn count_damaged(&self, began: UnixMillis, damage: &CopyDamage, before: &LocationState) -> u64 {
-        let is_incomplete = if self.can_record_copy_damage() {
-            let holdings = CopyContents::after_round(began, damage.clone());
-            let shortfall = holdings.shortfall(&self.context.log.ledger().read(), &self.repository());
-            shortfall.is_some_and(|shortfall| shortfall.snapshots > 0)
-        } else {
-            // The count is all that an older cluster remembers, so it also stands for snapshots that may return.
-            !damage.snapshots.is_empty()
-        };
+        let holdings = CopyContents::after_round(began, damage.clone());
+        let shortfall = holdings.shortfall(&self.context.log.ledger().read(), &self.repository());
+        let is_incomplete = shortfall.is_some_and(|shortfall| shortfall.snapshots > 0);
         let counted_before = before.round.map_or(0, |round| round.damaged);
         if is_incomplete {
             count_harmful(damage, &before.damage.clone().unwrap_or_default(), counted_before)

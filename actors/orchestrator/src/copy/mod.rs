@@ -35,7 +35,7 @@ use protocol::{
     ids::{DomainId, LeaseId, RepositoryId},
     names::ObjectKey,
     record::{Slot, Storage},
-    replicated::{Applied, Command, CopyRequest, CopyStep, DeleteProtection, LocationState, cluster_version},
+    replicated::{Applied, Command, CopyRequest, CopyStep, DeleteProtection, LocationState},
     time::UnixMillis,
 };
 
@@ -114,11 +114,6 @@ impl LocationTask {
     /// The damage in the primary.
     pub fn primary_damage(&self) -> KnownDamage {
         self.context.log.ledger().read().known_damage(&self.repository())
-    }
-
-    /// Whether the cluster is new enough to record what a copy lacks.
-    fn can_record_copy_damage(&self) -> bool {
-        self.context.log.ledger().read().cluster_version() >= cluster_version::COPY_DAMAGE
     }
 
     /// Commits one step to the log.

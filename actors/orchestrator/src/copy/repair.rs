@@ -235,9 +235,6 @@ impl LocationTask {
         };
         let is_new = |key: &ObjectKey| recorded.is_none_or(|damage| !damage.has_object(key) && !is_full(&damage));
         let Some(key) = object.key().filter(is_new) else { return Ok(()) };
-        if !self.can_record_copy_damage() {
-            return Ok(());
-        }
         self.commit_step(CopyStep::Corrupt { slot, objects: vec![key] }).await?;
         self.context.log.catch_up().await.map(drop)
     }

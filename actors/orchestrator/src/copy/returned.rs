@@ -41,7 +41,7 @@ impl LocationTask {
 
     /// Records those of these commits that are neither of an interrupted backup nor of a purged snapshot.
     pub(super) async fn record_returned(&self, mut commits: Vec<ObjectKey>) -> Result<(), Failure> {
-        if commits.is_empty() || !self.can_record_copy_damage() {
+        if commits.is_empty() {
             return Ok(());
         }
         let repository = self.repository();

@@ -11,7 +11,7 @@ use protocol::{
     limits,
     names::ObjectKey,
     record::{Location, Storage, StorageFlag},
-    replicated::{Command, CopyRequest, CopyStep, cluster_version},
+    replicated::{Command, CopyRequest, CopyStep},
 };
 
 use crate::{
@@ -76,11 +76,7 @@ async fn request_repair(
     tracing::warn!(copy = copy.storage.name, client = client.short(), "a client has found damage in a copy");
     // Damage that the ledger cannot list is found again by reading the whole copy.
     let mut needs_full_read = !corrupt.is_empty();
-    let records_damage = context.log.ledger().read().cluster_version() >= cluster_version::COPY_DAMAGE;
-    if needs_full_read
-        && records_damage
-        && let Some(claim) = state.claim
-    {
+    if needs_full_read && let Some(claim) = state.claim {
         let all_fit_in_ledger = corrupt.len() + holdings.damage().unchecked.len() < limits::COPY_UNCHECKED_OBJECTS_MAX;
         let step = CopyStep::Corrupt { slot, objects: corrupt };
         let is_recorded = context.log.propose(Command::Copy { repository, slot, claim, step }).await.is_ok();

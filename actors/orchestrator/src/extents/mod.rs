@@ -15,10 +15,7 @@ use protocol::{
     format::{commit::CommitBody, node::NodeNeeds},
     ids::{ChunkId, ClientId},
     limits,
-    replicated::{
-        Command, Comparison, Coverage, Excluded, Extent, Findings, Loss, Measure, SnapshotRecord, TreeSize,
-        cluster_version,
-    },
+    replicated::{Command, Comparison, Coverage, Excluded, Extent, Findings, Loss, Measure, SnapshotRecord, TreeSize},
     time::UnixMillis,
 };
 
@@ -202,12 +199,11 @@ async fn measure_and_record(
     trees.reads.renew_share();
     trees.finder.begin_snapshot(snapshot);
     let Some((mut tree, coverage)) = trees.read_tree(judged).await.or_else(skip_if_permanent)? else { return Ok(None) };
-    let version = context.log.ledger().read().cluster_version();
     // The ledger has the comparison of the predecessor, because a proposal returns only after this node has applied it.
     let (changes, released) = {
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();
-        let mut stated = if version >= cluster_version::FINDINGS { tree.excluded.take() } else { None };
+        let mut stated = tree.excluded.take();
         // The client names its parent, which may be a replacement.
         if let Some(stated) = &mut stated {
             stated.base = ledger.original_sequence(&snapshot.client, &snapshot.repository, stated.base);
@@ -237,12 +233,10 @@ async fn measure_and_record(
         tracing::info!(%client, sequence, revision, bytes = data.bytes, "a change of the policy has excluded data");
     }
 
-    let command = if version >= cluster_version::FINDINGS && findings != Findings::default() {
-        Command::RecordFindings { client, repository, sequence, extent, comparison, findings }
-    } else if version >= cluster_version::COMPARISONS {
+    let command = if findings == Findings::default() {
         Command::RecordComparison { client, repository, sequence, extent, comparison }
     } else {
-        Command::RecordExtent { client, repository, sequence, extent }
+        Command::RecordFindings { client, repository, sequence, extent, comparison, findings }
     };
     context.log.propose(command).await?;
     Ok(Some(size))
@@ -297,7 +291,7 @@ async fn measure_tree(
             nodes: stated.nodes.at_most(compared.lost_nodes),
             ..stated
         });
-        // Matching by length misses a photo that was encrypted in place. An older client's count needs it nevertheless.
+        // Matching by length misses a photo that was encrypted in place. An old snapshot's count needs it nevertheless.
         let has_own_check = tree.counts_across_rotations && changes.is_rotated_since(sequence, generation);
         let change = PartialChange {
             files: tree.files.unwrap_or_default(),

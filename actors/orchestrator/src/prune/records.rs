@@ -18,7 +18,6 @@ use protocol::{
     ids::{Sha256, SnapshotId},
     limits,
     names::ObjectName,
-    replicated::cluster_version,
 };
 
 use super::PruneRun;
@@ -72,9 +71,6 @@ impl PruneRun<'_> {
     ) -> Result<(), Failure> {
         let context = self.context;
         let DomainStore { repository, domain, .. } = &self.store;
-        if context.log.ledger().read().cluster_version() < cluster_version::COPIES {
-            return Ok(());
-        }
         // Without a majority of clocks, the local one may be behind, which would shorten the delay of the copies.
         let latest = context.log.ledger().read().cluster_time().max(context.env.clock.now());
         let at = context.log.agreed_time().unwrap_or(latest);

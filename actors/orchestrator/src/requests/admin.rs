@@ -39,7 +39,7 @@ pub async fn submit_records(
     let has_keyset = records.iter().any(|record| matches!(record.payload(), Payload::Keyset(_)));
     let naming_guard = naming_lock.lock().await;
     check_names(context, &records)?;
-    super::copies::check_location_changes(context, &records).await?;
+    super::copies::check_location_changes(context, &records)?;
     context.records.insert(records).await?;
     drop(naming_guard);
     context.audit_queue.enqueue(to_audit);

@@ -8,7 +8,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::{ClientId, SnapshotId},
     limits,
-    replicated::{Applied, Command, cluster_version},
+    replicated::{Applied, Command},
     wire,
 };
 use tokio::sync::Semaphore;
@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use crate::{
     consensus::unexpected_result,
     context::Context,
-    requests::{AuthorizedCaller, BusyClients, await_cluster_version, check_or_catch_up, not_caught_up},
+    requests::{AuthorizedCaller, BusyClients, check_or_catch_up, not_caught_up},
 };
 
 /// The timeout for a storage request, well below the caller's timeout for the commit.
@@ -77,10 +77,7 @@ pub async fn commit(
 
     let command = match read.imported {
         None => Command::Commit { client, commit: call.commit },
-        Some(original) => {
-            await_cluster_version(context, cluster_version::HISTORY).await?;
-            Command::CommitImport { client, commit: call.commit, original }
-        }
+        Some(original) => Command::CommitImport { client, commit: call.commit, original },
     };
     match caller.propose(context, command).await? {
         Applied::Committed(snapshot) => Ok(snapshot),

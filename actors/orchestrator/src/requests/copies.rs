@@ -6,14 +6,11 @@ use protocol::{
     failure::Failure,
     names::{ObjectKey, ObjectName},
     record::{Payload, Record, StorageFlag},
-    replicated::{Applied, Command, cluster_version},
+    replicated::{Applied, Command},
     wire,
 };
 
-use super::{
-    AuthorizedCaller, BusyClients, await_cluster_version, check_or_catch_up, check_repository, domain_of,
-    propose_when_supported,
-};
+use super::{AuthorizedCaller, BusyClients, catch_up_and_propose, check_or_catch_up, check_repository, domain_of};
 use crate::{consensus::unexpected_result, context::Context, index::store::retryable_failure};
 
 pub async fn status(context: &Context) -> Result<Vec<wire::StorageCopies>, Failure> {
@@ -34,7 +31,7 @@ pub async fn request_run(context: &Context, call: wire::RunCopy) -> Result<u64, 
     {
         return Err(Failure::invalid("this location archives its objects, so it can be neither read nor pruned"));
     }
-    match propose_when_supported(context, Command::RequestCopy { repository, slot, request }).await? {
+    match catch_up_and_propose(context, Command::RequestCopy { repository, slot, request }).await? {
         Applied::CopyRequested(number) => Ok(number),
         other => Err(unexpected_result(&other)),
     }
@@ -59,23 +56,14 @@ pub async fn list_segments(
     Ok(wire::Page::of(segments))
 }
 
-/// Checks the changes that submitted records make to the locations of storages.
-pub async fn check_location_changes(context: &Context, records: &[Record]) -> Result<(), Failure> {
-    if introduces_locations(context, records)? {
-        await_cluster_version(context, cluster_version::COPIES).await?;
-    }
-    Ok(())
-}
-
-/// Whether a storage gains its first locations. It fails for a change that is not allowed. A rebuild hands over the
-/// records as they were.
-fn introduces_locations(context: &Context, records: &[Record]) -> Result<bool, Failure> {
+/// Checks the changes that submitted records make to the locations of storages. A rebuild hands over the records as they
+/// were.
+pub fn check_location_changes(context: &Context, records: &[Record]) -> Result<(), Failure> {
     let set = context.records.set().read();
     let ledger = context.log.ledger().read();
     if ledger.is_importing() || context.awaits_rebuild(&ledger) {
-        return Ok(false);
+        return Ok(());
     }
-    let mut introduces = false;
     for record in records {
         let Payload::Storage(new) = record.payload() else { continue };
         if set.winner(&record.subject()).is_some_and(|winner| winner.version() > record.version()) {
@@ -83,7 +71,6 @@ fn introduces_locations(context: &Context, records: &[Record]) -> Result<bool, F
         }
         let current = set.storage(&new.repository);
         current.map_or(Ok(()), |current| copies::check_storage_change(&ledger, current, new))?;
-        introduces |= new.has_locations() && current.is_none_or(|current| !current.has_locations());
     }
-    Ok(introduces)
+    Ok(())
 }

@@ -11,14 +11,14 @@ use env::notifier::Notice;
 use protocol::{
     failure::Failure,
     ids::ClientId,
-    record::{Channel, Order, Payload, Record, Selector, SignedRecord, Subject, Task},
-    replicated::{Alert, Command, Condition, Enrollment, HealthIssue, Severity, cluster_version},
+    record::{Channel, Selector, Subject},
+    replicated::{Alert, Command, Condition, Enrollment, HealthIssue, Severity},
     wire,
 };
 
 use crate::{
     context::Context,
-    requests::{AuthorizedCaller, await_cluster_version, propose_when_supported},
+    requests::{AuthorizedCaller, catch_up_and_propose},
 };
 
 /// Short, so that the caller can try another orchestrator if this one has no quorum.
@@ -43,7 +43,7 @@ pub async fn policy_base(context: &Context) -> Result<wire::PolicyBase, Failure>
 pub async fn amend_policies(context: &Context, call: wire::AmendPolicies) -> Result<(), Failure> {
     // Its author may have become an admin just now.
     context.log.admit_newest_keyset(context.records.set()).await?;
-    propose_when_supported(context, Command::AmendPolicies { after: call.after, index: call.index }).await?;
+    catch_up_and_propose(context, Command::AmendPolicies { after: call.after, index: call.index }).await?;
     let records = context.adopt_committed_policies().await?.into_iter().collect();
     context.peers.broadcast(wire::Push { records }).await;
     Ok(())
@@ -65,7 +65,7 @@ pub async fn record_runs(
 ) -> Result<(), Failure> {
     let client = caller.client()?;
     check_new_report(&call.report)?;
-    await_cluster_version(context, cluster_version::FLEET).await?;
+    context.log.catch_up().await?;
     let same_report_at = context
         .log
         .ledger()
@@ -79,14 +79,10 @@ pub async fn record_runs(
     caller.propose(context, Command::RecordRuns { client, report: call.report }).await.map(drop)
 }
 
-/// A client's recent backups. Below cluster version 10 it fails as an older orchestrator does, so that the caller does
-/// not take a list without failures for the whole history.
+/// A client's recent backups.
 pub async fn list_runs(context: &Context, call: &wire::ListRuns) -> Result<wire::RunHistory, Failure> {
     context.log.catch_up().await?;
     let ledger = context.log.ledger().read();
-    if ledger.cluster_version() < cluster_version::RUNS {
-        return Err(Failure::invalid("the cluster keeps no history of runs until all orchestrators are upgraded"));
-    }
     Ok(wire::RunHistory { runs: ledger.list_runs(&call.client), more: Default::default() })
 }
 
@@ -95,30 +91,11 @@ pub async fn put_order(context: &Context, caller: &AuthorizedCaller<'_>, call: w
     if call.order.head.author != caller.incoming.caller {
         return Err(Failure::denied("an order must be sent by the person who signed it"));
     }
-    check_restore_order(context, &call.order).await?;
     let subject = Subject::Person(caller.incoming.caller);
     let person = context.records.set().read().winner(&subject).map(|record| record.signed().clone());
     context.log.admit_newest_keyset(context.records.set()).await?;
-    propose_when_supported(context, Command::AddOrder { order: call.order, person }).await?;
+    catch_up_and_propose(context, Command::AddOrder { order: call.order, person }).await?;
     context.wake_fleet_watchers();
-    Ok(())
-}
-
-/// Refuses an order to restore that its client would never answer.
-async fn check_restore_order(context: &Context, signed: &SignedRecord) -> Result<(), Failure> {
-    let record = context.records.set().read().open(signed.clone());
-    let Ok(Payload::Order(Order { task: Task::Restore, to: Selector::Client(client), .. })) =
-        record.as_ref().map(Record::payload)
-    else {
-        return Ok(());
-    };
-    await_cluster_version(context, cluster_version::HISTORY).await?;
-    if orders::is_too_old_to_restore(&context.log.ledger().read(), client) {
-        return Err(Failure::invalid(
-            "this client's version of nuthatch does not support ordered restores: upgrade it on the machine, and \
-             restart its agent",
-        ));
-    }
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use crate::{
     configurations,
     consensus::unexpected_result,
     context::Context,
-    requests::{AuthorizedCaller, client_status, domain_of, not_caught_up, propose_when_supported, recovery_tokens},
+    requests::{AuthorizedCaller, catch_up_and_propose, client_status, domain_of, not_caught_up, recovery_tokens},
 };
 
 /// Commits the caller's encrypted key ring to the ledger for a later recovery. A deposit that adds nothing succeeds
@@ -38,7 +38,7 @@ pub async fn deposit_key_ring(
             Err(Failure::invalid("the domain's escrow key has changed"))
         }
         Some(_) => {
-            match propose_when_supported(context, Command::DepositKeyRing { deposition: call.deposition }).await? {
+            match catch_up_and_propose(context, Command::DepositKeyRing { deposition: call.deposition }).await? {
                 Applied::Deposited => Ok(()),
                 other => Err(unexpected_result(&other)),
             }
@@ -88,7 +88,7 @@ pub fn recovery_data(
     let name = records.client_name(enrollment);
     let ring = ledger.key_ring(client).cloned().ok_or_else(|| {
         Failure::invalid(format!(
-            "{name:?} never deposited its key ring with the orchestrators, because it ran an older nuthatch; \
+            "{name:?} never deposited its key ring with the orchestrators; \
              {KIT_STILL_READS}"
         ))
     })?;
@@ -149,7 +149,7 @@ pub async fn replace_keys(
         Some(terms) => Command::ReplaceKeysByToken { terms, succession: signed },
         None => Command::ReplaceKeys { succession: signed },
     };
-    match propose_when_supported(context, command).await? {
+    match catch_up_and_propose(context, command).await? {
         Applied::KeysReplaced(enrollment) => Ok(enrollment),
         other => Err(unexpected_result(&other)),
     }
@@ -191,7 +191,7 @@ pub fn later_secrets(context: &Context, caller: &AuthorizedCaller<'_>) -> Result
 pub async fn rotate(context: &Context, call: wire::Rotate) -> Result<SignedRecord, Failure> {
     // Its author may have become an admin just now.
     context.log.admit_newest_keyset(context.records.set()).await?;
-    match propose_when_supported(context, Command::RotateSecrets { secrets: call.secrets }).await? {
+    match catch_up_and_propose(context, Command::RotateSecrets { secrets: call.secrets }).await? {
         Applied::Rotated(newest) => Ok(newest),
         other => Err(unexpected_result(&other)),
     }
@@ -199,7 +199,7 @@ pub async fn rotate(context: &Context, call: wire::Rotate) -> Result<SignedRecor
 
 /// Begins, renews or ends a share.
 pub async fn put_share(context: &Context, call: wire::PutShare) -> Result<(), Failure> {
-    match propose_when_supported(context, Command::UpdateShare { offer: call.offer }).await? {
+    match catch_up_and_propose(context, Command::UpdateShare { offer: call.offer }).await? {
         Applied::ShareUpdated => Ok(()),
         other => Err(unexpected_result(&other)),
     }

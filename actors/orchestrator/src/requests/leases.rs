@@ -1,12 +1,9 @@
 //! Handlers for leases, which give a client permission to write.
 
-use control::{
-    policy::{self, SelectedPolicies},
-    quota,
-};
+use control::{policy::SelectedPolicies, quota};
 use protocol::{
     failure::Failure,
-    ids::{ClientId, RepositoryId},
+    ids::ClientId,
     record::Subject,
     replicated::{Applied, Clones, Command, Enrollment},
     wire,
@@ -30,7 +27,7 @@ pub async fn grant(
 ) -> Result<protocol::replicated::Lease, Failure> {
     let client = caller.client()?;
     check_policy_storage(context, &client, &call.repository)?;
-    check_or_catch_up(context, || check_version(context, &client, &call.repository)).await?;
+    check_or_catch_up(context, || check_version(context, &client)).await?;
     check_or_catch_up(context, || check_quota(context, &client)).await?;
     rollback::rule_out(context, &call.repository).await?;
 
@@ -41,13 +38,12 @@ pub async fn grant(
     }
 }
 
-/// A program that is older than its policy or its storage allows gets no lease.
-fn check_version(context: &Context, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
+/// A program that is older than its policy allows gets no lease.
+fn check_version(context: &Context, client: &ClientId) -> Result<(), Failure> {
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     let selection = SelectedPolicies::of(&records, ledger.enrollment(client).ok_or_else(not_caught_up)?)?;
     let agent = ledger.last_report(client).map(|reported| reported.report.agent.as_str());
-    records.storage(repository).map_or(Ok(()), |storage| policy::check_version_for(storage, agent))?;
     selection.resolve_field("least_version").check_version(agent)
 }
 

@@ -28,7 +28,6 @@ mod tickets;
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
 
 use actors_net::IncomingCall;
@@ -47,10 +46,6 @@ use crate::{
 };
 
 /// The number and interval of polls while a new cluster raises its version.
-const VERSION_POLLS: u32 = 50;
-const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Answers calls. Clones share what is under way.
 #[derive(Clone)]
 pub struct RequestHandlers {
     pub context: Context,
@@ -365,29 +360,10 @@ pub fn check_policy_storage(context: &Context, client: &ClientId, repository: &R
     }
 }
 
-/// Proposes a command that needs a later cluster version. Waits briefly for a new cluster to reach it.
-pub async fn propose_when_supported(context: &Context, command: Command) -> Result<Applied, Failure> {
-    await_cluster_version(context, command.min_cluster_version()).await?;
-    context.log.propose(command).await
-}
-
-/// Catches up, and fails unless the cluster has reached this version.
-pub async fn await_cluster_version(context: &Context, version: u8) -> Result<(), Failure> {
-    for _ in 0..VERSION_POLLS {
-        if context.log.ledger().read().cluster_version() >= version || !context.cluster_versions.supports(version) {
-            break;
-        }
-        context.env.clock.sleep(VERSION_POLL_INTERVAL).await;
-    }
+/// Proposes a command once a quorum has answered, so that it cannot take effect long after its caller was refused.
+pub async fn catch_up_and_propose(context: &Context, command: Command) -> Result<Applied, Failure> {
     context.log.catch_up().await?;
-    if context.log.ledger().read().cluster_version() >= version {
-        Ok(())
-    } else {
-        Err(Failure::invalid(
-            "not all orchestrators support this yet: upgrade nuthatch on them, and make sure that all of them are \
-             running",
-        ))
-    }
+    context.log.propose(command).await
 }
 
 /// The domain of a client.

@@ -4,20 +4,20 @@ use control::access::readers;
 use protocol::{
     failure::Failure,
     ids::{ClientId, PublicKey},
-    replicated::{Applied, Command, cluster_version},
+    replicated::{Applied, Command},
     wire,
 };
 
 use crate::{
     consensus::unexpected_result,
     context::Context,
-    requests::{AuthorizedCaller, await_cluster_version, check_or_catch_up, recovery_tokens},
+    requests::{AuthorizedCaller, check_or_catch_up, recovery_tokens},
 };
 
 /// Admits the caller as a reader, or renews its admission if that is a day old.
 pub async fn admit(context: &Context, caller: &AuthorizedCaller<'_>, call: wire::AdmitReader) -> Result<(), Failure> {
     // The caller is unauthenticated, so validate the request before proposing it.
-    await_cluster_version(context, cluster_version::RECOVERY).await?;
+    context.log.catch_up().await?;
     context.log.check_clock()?;
     let author = call.admission.author;
     let (admission, kit) = {

@@ -6,13 +6,12 @@ use protocol::{
     failure::Failure,
     ids::{PublicKey, TokenId},
     record::{RecoveryTerms, SignedRecord, Subject, TokenTerms},
-    replicated::cluster_version,
     wire,
 };
 
 use crate::{
     context::Context,
-    requests::{AuthorizedCaller, await_cluster_version, joining, keys, not_caught_up, peer_records::fetch_revocation},
+    requests::{AuthorizedCaller, joining, keys, not_caught_up, peer_records::fetch_revocation},
 };
 
 /// A recovery token that is currently valid.
@@ -38,7 +37,7 @@ pub async fn check(context: &Context, key: &PublicKey) -> Result<ValidRecoveryTo
     let token = TokenId(key.0);
     let signed = joining::token_terms(context, token).await?;
     joining::admit_authors(context).await?;
-    await_cluster_version(context, cluster_version::RECOVERY).await?;
+    context.log.catch_up().await?;
 
     let time = context.log.agreed_time();
     let (terms, recovery) = {

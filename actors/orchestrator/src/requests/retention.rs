@@ -9,7 +9,7 @@ use control::{policy::SelectedPolicies, retention};
 use protocol::{
     failure::Failure,
     record::Subject,
-    replicated::{Command, PruneAction, PruneOptions, PruneStatement, SnapshotRecord, cluster_version},
+    replicated::{Command, PruneAction, PruneOptions, PruneStatement, SnapshotRecord},
     wire,
 };
 
@@ -17,7 +17,7 @@ use crate::{
     context::Context,
     prune::check_may_delete,
     reads::ClientReads,
-    requests::{AuthorizedCaller, await_cluster_version, propose_when_supported},
+    requests::{AuthorizedCaller, catch_up_and_propose},
     retention::{judged_facts, measured_history, pin_requests},
 };
 
@@ -90,13 +90,13 @@ pub async fn change_disposition(
     }
     let person = context.records.set().read().winner(&Subject::Person(key)).map(|record| record.signed().clone());
     context.log.admit_newest_keyset(context.records.set()).await?;
-    propose_when_supported(context, Command::MarkSnapshots { statement: call.statement, person }).await.map(drop)
+    catch_up_and_propose(context, Command::MarkSnapshots { statement: call.statement, person }).await.map(drop)
 }
 
 /// Commits an admin's statement about pruning, unless the storage is not fit for it.
 pub async fn order_prune(context: &Context, call: wire::OrderPrune) -> Result<(), Failure> {
     let PruneStatement { repository, action, .. } = PruneStatement::verify(&call.statement)?;
-    await_cluster_version(context, cluster_version::RETENTION).await?;
+    context.log.catch_up().await?;
     let is_schedule_irreversible =
         context.log.ledger().read().prune_schedule(&repository).1.is_some_and(|schedule| schedule.irreversible);
     match action {
@@ -108,7 +108,7 @@ pub async fn order_prune(context: &Context, call: wire::OrderPrune) -> Result<()
         PruneAction::Disable | PruneAction::Measure(_) | PruneAction::Reindex => {}
     }
     context.log.admit_newest_keyset(context.records.set()).await?;
-    propose_when_supported(context, Command::OrderPrune { statement: call.statement }).await.map(drop)
+    catch_up_and_propose(context, Command::OrderPrune { statement: call.statement }).await.map(drop)
 }
 
 /// The state of pruning in every storage.

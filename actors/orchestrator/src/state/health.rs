@@ -72,7 +72,7 @@ pub struct ProgressEntry<T> {
     pub is_unsent: bool,
 }
 
-/// A backup and its speed. That is measured here, because the report of a released client has no field for it.
+/// A backup and its speed. That is measured here, because a client's report has no field for it.
 pub struct BackupWithSpeed {
     pub progress: RunningBackup,
     pub window: RateWindow,

@@ -15,7 +15,7 @@ use protocol::{
     ids::RepositoryId,
     names::ObjectKey,
     record::{Slot, Storage},
-    replicated::{CopyRequest, CopyStep, LocationState, cluster_version},
+    replicated::{CopyRequest, CopyStep, LocationState},
 };
 use tokio::task::AbortHandle;
 
@@ -89,7 +89,7 @@ fn locations_to_maintain(context: &Context) -> BTreeMap<LocationKey, Storage> {
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     let is_rebuilding = ledger.is_importing() || context.awaits_rebuild(&ledger);
-    if !leads || is_rebuilding || ledger.cluster_version() < cluster_version::COPIES {
+    if !leads || is_rebuilding {
         return wanted;
     }
     for storage in records.storages() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use control::cluster_health::{self, ClusterView, IssueFormatters, OrchestratorAnswers, time};
 use futures_util::future::join_all;
 use protocol::{
-    failure::{Code, Failure},
+    failure::Failure,
     record::{Orchestrator, Payload},
     wire::{self, Call},
 };
@@ -82,22 +82,7 @@ async fn check_cluster(context: &Context) {
         ask_each(context, &roster, wire::GetVersions {}, &versions),
         ask_each(context, &roster, wire::GetDiagnostics {}, &diagnostics),
     );
-    let mut nodes: Vec<_> = roster.into_iter().zip(statuses).collect();
-    for (node, answer) in &mut nodes {
-        // Releases up to 0.2.0 refuse these calls from a peer. The refusal shows that the peer takes part.
-        if answer.as_ref().is_err_and(|failure| failure.code == Code::Denied) {
-            *answer = Ok(wire::NodeStatus {
-                node: node.id(),
-                health_issues: Vec::new(),
-                records_backed_up: None,
-                storages: None,
-                has_alert_target: None,
-                acknowledging_voters: None,
-                target_ids: None,
-                ..own.clone()
-            });
-        }
-    }
+    let nodes: Vec<_> = roster.into_iter().zip(statuses).collect();
     let view = ClusterView::new(&record, keyset, &nodes, own.voters.iter().copied().collect());
     let answers = OrchestratorAnswers { inspections, supported_versions, diagnostics: examinations };
     let wording = IssueFormatters::ALERT;

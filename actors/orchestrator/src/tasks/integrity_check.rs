@@ -12,7 +12,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId, RepositoryId},
     limits,
-    replicated::{ForgottenBy, cluster_version},
+    replicated::ForgottenBy,
 };
 
 use crate::{
@@ -76,9 +76,6 @@ pub async fn run(context: Context) {
     let mut data = BTreeMap::<_, IntegrityCheck>::new();
     loop {
         clock.sleep(check_delay()).await;
-        if context.log.ledger().read().cluster_version() < cluster_version::RETENTION {
-            continue;
-        }
         if expiries.due_at <= clock.monotonic() {
             expiries.record_outcome(check_expiries(&context).await, clock.monotonic(), EXPIRIES_INTERVAL);
         }

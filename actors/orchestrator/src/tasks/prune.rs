@@ -8,7 +8,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::{DomainId, LeaseId, RepositoryId},
     limits,
-    replicated::{Command, Measurement, PruneOptions, PruneProgress, PruneStep, cluster_version},
+    replicated::{Command, Measurement, PruneOptions, PruneProgress, PruneStep},
 };
 
 use crate::{
@@ -103,7 +103,7 @@ fn due_task(context: &Context, (repository, domain): DomainKey, may_measure: boo
         return None;
     }
     let ledger = context.log.ledger().read();
-    if ledger.cluster_version() < cluster_version::RETENTION || ledger.is_importing() {
+    if ledger.is_importing() {
         return None;
     }
     let task = ledger.prune_task(&repository, &domain, now);

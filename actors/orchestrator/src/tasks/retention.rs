@@ -7,7 +7,6 @@ use control::{Ledger, RecordSet, ledger::ClientStamp, retention};
 use protocol::{
     ids::{ClientId, Hash, LeaseId, RepositoryId},
     record::Subject,
-    replicated::cluster_version,
 };
 
 use super::turns::ClientTurns;
@@ -53,7 +52,6 @@ struct RetentionInputs {
     policies: Option<Hash>,
     accepted_imports: Option<LeaseId>,
     released_holds: Option<Hash>,
-    cluster_version: u8,
     counts: SnapshotCounts,
     statements: u64,
     missing_data: usize,
@@ -67,7 +65,6 @@ impl RetentionInputs {
             policies: records.winner(&Subject::Policies).map(|record| *record.hash()),
             accepted_imports: records.accepted_imports(client),
             released_holds: records.winner(&Subject::ReleasedHolds(*client)).map(|record| *record.hash()),
-            cluster_version: ledger.cluster_version(),
             counts,
             statements: ledger.statement_count(client),
             missing_data: ledger.incomplete_snapshots(client).len(),
@@ -112,8 +109,7 @@ pub async fn run(context: Context, cache: ReadCache) {
         let mut round_delay = INTERVAL;
         let state = {
             let ledger = context.log.ledger().read();
-            let is_ready = ledger.cluster_version() >= cluster_version::RETENTION && !ledger.is_importing();
-            is_ready.then(|| (ledger.applied_index(), began.as_secs() / RETRY_DELAY.as_secs()))
+            (!ledger.is_importing()).then(|| (ledger.applied_index(), began.as_secs() / RETRY_DELAY.as_secs()))
         };
         // Look for due clients only after the ledger has changed, or once in each `RETRY_DELAY` period.
         if state.is_some() && state != last && context.log.is_leader() {

@@ -110,9 +110,6 @@ pub struct BackupRun {
     pub memory_bytes: usize,
     /// Objects uploaded at the same time, or `None` to find the best number. A slow link gets fewer.
     pub parallel_uploads: Option<usize>,
-    /// Whether a chunk that is edited in place may become small chunks, which older orchestrators would miscount. Data
-    /// that is stored in small chunks already stays so in any case.
-    pub may_split_chunks: bool,
     /// Uncommitted packs of earlier leases. They are reused if the lease's view allows it.
     pub uncommitted_packs: Vec<StoredPack>,
     /// Records the packs uploaded under this lease.
@@ -229,7 +226,6 @@ async fn run_part(
     let damaged_at_start: BTreeSet<ObjectName> = damaged_objects.keys().into_iter().map(|key| key.name).collect();
     let lease = run.lease.clone();
     let last_complete_lease = lease.parent_complete.or(lease.parent).map(|parent| parent.object.lease);
-    let may_split_chunks = run.may_split_chunks;
     let run = Arc::new(run);
 
     let parent_chunks = ParentChunks { suspects: suspects.clone(), known: known_chunks.clone() };
@@ -281,7 +277,6 @@ async fn run_part(
             index,
             known_chunks,
             known_tree_nodes: known_trees,
-            may_split_chunks,
             last_complete_lease,
             memory: reader_memory,
             part_limits,

@@ -72,8 +72,8 @@ impl<'a> PathLookup<'a> {
         Ok(PathState::Entry(Box::new(self.deepest_entry().clone())))
     }
 
-    /// Whether the snapshot's directories record the names that its backup left out. Those of imports and of 0.1.0 do
-    /// not.
+    /// Whether the snapshot's directories record the names that its backup left out. Those of imports and of the
+    /// oldest snapshots do not.
     pub fn records_omissions(&self) -> bool {
         let manifest = &self.snapshot.manifest;
         let has_left_nothing_out = manifest.stats.excluded == 0 && manifest.stats.problems == 0;

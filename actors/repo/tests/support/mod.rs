@@ -293,7 +293,6 @@ impl World {
             started_at: UnixMillis(START_MS),
             memory_bytes: 128 << 20,
             parallel_uploads: Some(3),
-            may_split_chunks: true,
             uncommitted_packs: Vec::new(),
             journal: Arc::new(NoPackJournal),
             end_part: CancellationToken::new(),

@@ -47,7 +47,7 @@ const SOCKETS: u64 = 2048;
 #[derive(Debug, Parser)]
 #[command(name = "history")]
 struct Arguments {
-    /// Also measure this program, such as an older release (0.3.0 or later).
+    /// Also measure this program, such as the previous release.
     #[arg(long, value_name = "PROGRAM")]
     against: Option<PathBuf>,
     /// The parts to run, in this order.

@@ -124,23 +124,8 @@ pub struct AlertAddArgs {
     home: HomeArgs,
 }
 
-/// An option that orchestrators before 0.4.0 would ignore, or that would keep them from sending alerts.
-fn option_needing_upgrade(target: &Target) -> Option<&'static str> {
-    let is_plain = |server: &str| server.to_ascii_lowercase().starts_with("smtp+plain:");
-    if matches!(&target.channel, Some(Channel::Mail { server, .. }) if is_plain(server)) {
-        Some("smtp+plain://")
-    } else if !target.certificates().is_empty() {
-        Some("--ca-file")
-    } else {
-        target.wants_weekly_report().then_some("--weekly-report")
-    }
-}
-
 /// Stores a target, or replaces the one with its name.
 pub async fn save_target(session: &OperatorSession, target: &Target) -> Result<(), CliError> {
-    if let Some(option) = option_needing_upgrade(target) {
-        session.operator.require_target_option(option).await?;
-    }
     Ok(session.operator.submit(vec![Payload::Target(target.clone())]).await?)
 }
 
@@ -232,24 +217,4 @@ fn read_headers(file: Option<&Path>) -> Result<Vec<(String, String)>, CliError> 
         headers.push((name.trim().to_owned(), value.trim().to_owned()));
     }
     Ok(headers)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn options_of_version_9_are_recognized() {
-        let mail = |server: &str| {
-            let channel = Channel::Mail { server: server.into(), login: None, from: "a@b".into(), to: Vec::new() };
-            Target { name: "ops".into(), channel: Some(channel), matcher: Matcher::default(), more: Default::default() }
-        };
-        let mut target = mail("smtp://relay");
-        assert_eq!(option_needing_upgrade(&target), None);
-        assert_eq!(option_needing_upgrade(&mail("SMTP+plain://relay")), Some("smtp+plain://"));
-        target.set_weekly_report();
-        assert_eq!(option_needing_upgrade(&target), Some("--weekly-report"));
-        target.set_certificates(&[vec![1]]);
-        assert_eq!(option_needing_upgrade(&target), Some("--ca-file"));
-    }
 }

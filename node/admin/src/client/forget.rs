@@ -202,11 +202,6 @@ impl ForgetPlan {
             warnings
                 .push(format!("{name:?} has {shares}. A share of a forgotten snapshot stops working after the prune."));
         }
-        if review.shares > 0 && request.expired {
-            warnings.push(format!(
-                "{name:?} has open shares. One that version 0.1.0 made does not keep its snapshot from this command."
-            ));
-        }
         if !review.separated.is_empty() {
             warnings.push(format!(
                 "These machines separated from {name:?} and still read its earlier snapshots: {:?}.",

@@ -11,7 +11,6 @@ use control::{
 use node_host::human;
 use node_session::{error::CliError, lookup::choose::choose, session::OperatorSession};
 use protocol::{
-    failure::Code,
     ids::{ClientId, LeaseId, SeriesId},
     replicated::SnapshotRecord,
     wire::{ReviewedSnapshot, SnapshotReview},
@@ -56,8 +55,6 @@ pub struct HoldRelease {
     client: ClientId,
     /// The series, or `None` for all.
     series: Option<SeriesId>,
-    /// Whether the client has holds that it leaves in place.
-    leaves_holds: bool,
     /// The first held snapshot of each series whose holds it ends.
     held: Vec<SnapshotRecord>,
     /// The number of holds, in words.
@@ -130,9 +127,8 @@ impl HoldRelease {
             }
         }
         let through_lease = selected.iter().map(|reviewed| reviewed.record.commit.lease).max()?;
-        let leaves_holds = others.into_iter().any(is_releasable);
         let count_text = human::counted(ended.len() as u64, "hold");
-        Some(Self { client, series, leaves_holds, held, count_text, through_lease })
+        Some(Self { client, series, held, count_text, through_lease })
     }
 
     /// The sentence that names each job whose hold it ends. Returns `None` if it ends only precautions.
@@ -145,22 +141,10 @@ impl HoldRelease {
         Some(format!("No backup shows that the data is back in {}.", jobs.join(", ")))
     }
 
-    /// Whether to release all series after this refusal. An older cluster can only do that, which is the same if no
-    /// other series has a hold.
-    fn falls_back_to_all_series(&self, refusal: Code) -> bool {
-        refusal == Code::Invalid && self.series.is_some() && !self.leaves_holds
-    }
-
     /// Releases the holds, and returns the sentences that say so.
     #[env::boxed]
     pub async fn apply(&self, session: &OperatorSession, names: &JobNames) -> Result<String, CliError> {
-        let operator = &session.operator;
-        match operator.release_holds(self.client, self.series, self.through_lease).await {
-            Err(failure) if self.falls_back_to_all_series(failure.code) => {
-                operator.release_holds(self.client, None, self.through_lease).await?;
-            }
-            result => result?,
-        }
+        session.operator.release_holds(self.client, self.series, self.through_lease).await?;
         let jobs = self.jobs_not_back(names).map(|sentence| format!(" {sentence}")).unwrap_or_default();
         Ok(format!("Released {}.{jobs} An expired snapshot can be undeleted for seven days.", self.count_text))
     }
@@ -209,20 +193,6 @@ mod tests {
             let is_named =
                 |number| text.contains(&format!("job main (snapshot {})", snapshot(number, LISTED).record.id.short()));
             assert_eq!([1, 3].map(is_named), expected, "{series:?} {reason:?}: {text}");
-        }
-    }
-
-    #[test]
-    fn an_older_cluster_releases_all_series_only_if_no_other_has_a_hold() {
-        for (series, reason, refusal, expected) in [
-            (Some(FIRST), KeepReason::Daily, Code::Invalid, true),
-            (Some(FIRST), KeepReason::BeforeChange, Code::Invalid, false),
-            (Some(FIRST), KeepReason::AtRisk, Code::Invalid, false),
-            (Some(FIRST), KeepReason::Daily, Code::Denied, false),
-            (None, KeepReason::Daily, Code::Invalid, false),
-        ] {
-            let release = release_in(series, reason).unwrap();
-            assert_eq!(release.falls_back_to_all_series(refusal), expected, "{series:?} {reason:?} {refusal:?}");
         }
     }
 }

@@ -38,23 +38,18 @@ struct ClientRenameReport<'a> {
 
 pub(super) async fn run(args: ClientRenameArgs, output: CommandOutput) -> Result<(), CliError> {
     let name = &args.name;
-    let (old_enrollment, shows_new_name) =
+    let old_enrollment =
         OperatorSession::with(&args.home, async |session| rename(session, &args.client, name).await).await?;
     output.result(
         ClientRenameReport { client: old_enrollment.client.to_string(), name, old_name: &old_enrollment.name },
         || format!("Renamed {:?} ({}) to {name:?}.", old_enrollment.name, old_enrollment.client.short()),
     );
-    if !shows_new_name {
-        output.note(
-            "Note: An orchestrator still shows the old name. Those of release 0.1.0 do so until they are upgraded.",
-        );
-    }
     Ok(())
 }
 
-/// Renames a client. Returns its old enrollment, and whether the orchestrator that answered shows the new name.
+/// Renames a client, and returns its old enrollment.
 #[env::boxed]
-pub async fn rename(session: &OperatorSession, client: &str, name: &str) -> Result<(Enrollment, bool), CliError> {
+pub async fn rename(session: &OperatorSession, client: &str, name: &str) -> Result<Enrollment, CliError> {
     let all_clients = session.operator.clients().await?;
     let old_enrollment = clients::find_among(&all_clients, client)?.enrollment.clone();
     let mut others = all_clients
@@ -67,6 +62,5 @@ pub async fn rename(session: &OperatorSession, client: &str, name: &str) -> Resu
     }
 
     session.operator.rename_client(old_enrollment.client, name).await?;
-    let is_shown = clients::find(session, &old_enrollment.client.to_string()).await?.enrollment.name == name;
-    Ok((old_enrollment, is_shown))
+    Ok(old_enrollment)
 }

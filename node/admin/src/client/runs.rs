@@ -14,10 +14,6 @@ use protocol::wire::ListedRun;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// The note below a list from a cluster that keeps no history.
-pub const NO_FAILURE_HISTORY_NOTE: &str =
-    "Failed backups are listed once all orchestrators run version 0.6.0 or later.";
-
 /// List a machine's recent backups with their duration, size and outcome.
 ///
 /// The list has the last 32 failures, and a week or more of other backups. Error messages name files, so they stay on
@@ -38,7 +34,7 @@ pub struct ClientRunsArgs {
 struct ClientRunsReport {
     name: String,
     client: String,
-    /// False if the cluster has an older orchestrator, so that only snapshots are listed.
+    /// Always true. Scripts may read it.
     has_failures: bool,
     /// Newest first.
     runs: Vec<ClientRunJson>,
@@ -115,7 +111,7 @@ pub fn has_error_messages(listed: &ListedRun) -> bool {
 
 /// Runs `client runs`.
 pub(super) async fn run(args: ClientRunsArgs, output: CommandOutput) -> Result<(), CliError> {
-    let (client, (runs, has_failures)) = OperatorSession::with(&args.home, async |session| {
+    let (client, runs) = OperatorSession::with(&args.home, async |session| {
         let client = clients::find(session, &args.client).await?;
         let history = session.operator.runs(client.enrollment.client).await?;
         Ok((client, history))
@@ -127,14 +123,11 @@ pub(super) async fn run(args: ClientRunsArgs, output: CommandOutput) -> Result<(
     let report = ClientRunsReport {
         name: client.enrollment.name.clone(),
         client: id.to_string(),
-        has_failures,
+        has_failures: true,
         runs: runs.iter().map(|listed| ClientRunJson::new(listed, &names)).collect(),
     };
     output.result(report, || runs_table(&runs, &names));
 
-    if !has_failures {
-        output.note(NO_FAILURE_HISTORY_NOTE);
-    }
     let with_messages = runs.iter().find(|listed| has_error_messages(listed)).and_then(|listed| listed.number);
     if let Some(number) = with_messages
         && !client.revoked

@@ -27,7 +27,6 @@ impl From<(PublicKey, UnixMillis)> for ClientShareJson {
 /// Ends the share of a machine that has this id prefix.
 pub async fn end(home: &HomeArgs, client: &str, share: &str, output: CommandOutput) -> Result<(), CliError> {
     let (name, ended) = OperatorSession::with(home, async |session| {
-        session.operator.require_share_control().await?;
         let client = clients::find(session, client).await?;
         let list_command = format!("nuthatch client show {}", client.enrollment.client.short());
         let shares = &client.shares;

@@ -61,7 +61,6 @@ async fn rotate(session: &OperatorSession, args: &RotateRootArgs, output: Comman
         format!("replace the root key {}; machines that learn of the new key reject it", trust.newest_root().short()),
         "encrypt later ledger backups and the domain secrets for the new key".into(),
         format!("leave ledger backups that only the old root.json opens in {lagging_copies}"),
-        "lock out machines whose version is too old for root key rotation, until they are upgraded".into(),
     ];
     would.extend(release_key.map(|key| {
         format!("drop the release key; if it is yours, run {} again", command!("nuthatch release trust {}", key))

@@ -13,7 +13,6 @@ use protocol::{
     crypto::encryption,
     format::escrow::EscrowKey,
     record::{Domain, Trust},
-    replicated::cluster_version,
     wire::{self, ClientStatus},
 };
 use schemars::JsonSchema;
@@ -51,14 +50,11 @@ struct DomainExplainReport<'a> {
     is_recovery_key: bool,
     /// Whether `escrow` has a hybrid key, which resists a quantum computer.
     is_hybrid: bool,
-    /// Whether the orchestrators are too old to say which members use the hybrid key.
-    #[serde(skip)]
-    is_hybrid_use_unknown: bool,
     admins: Vec<&'a str>,
     members: Vec<&'a str>,
     in_escrow: Vec<&'a str>,
     in_earlier_escrow: Vec<&'a str>,
-    /// Members that use the recovery key, but whose release is too old to let it read the storage.
+    /// Always empty. Scripts may read it.
     needs_cluster: Vec<&'a str>,
     without_hybrid_key: Vec<&'a str>,
     needs_new_keys: Vec<&'a str>,
@@ -68,12 +64,11 @@ struct DomainExplainReport<'a> {
 }
 
 pub(super) async fn run(args: DomainExplainArgs, output: CommandOutput) -> Result<(), CliError> {
-    let (domain, keyset, mut clients, root, version) = OperatorSession::with(&args.home, async |session| {
+    let (domain, keyset, mut clients, root) = OperatorSession::with(&args.home, async |session| {
         let domain = session.find_domain(&args.name).await?;
         let (_, keyset) = session.operator.keyset().await?;
-        let version = session.operator.call(wire::GetVersions {}).await?.active;
         let clients = session.operator.clients().await?;
-        Ok((domain, keyset, clients, session.operator.trust().newest_root(), version))
+        Ok((domain, keyset, clients, session.operator.trust().newest_root()))
     })
     .await?;
     clients.retain(|client| client.enrollment.domain == domain.id);
@@ -88,7 +83,6 @@ pub(super) async fn run(args: DomainExplainArgs, output: CommandOutput) -> Resul
         escrow: escrow.map(|key| key.to_string()),
         is_recovery_key: terms.as_ref().is_some_and(|terms| terms.binding().is_some()),
         is_hybrid: terms.as_ref().is_some_and(|terms| terms.is_hybrid()),
-        is_hybrid_use_unknown: version < Some(cluster_version::HYBRID_BOXES),
         admins: keyset.admins.iter().map(|admin| admin.name.as_str()).collect(),
         ..DomainExplainReport::default()
     };
@@ -132,17 +126,10 @@ impl<'a> DomainExplainReport<'a> {
             (Some(_), _) => self.in_escrow.push(name),
             (None, _) => {}
         }
-        let is_too_old = client.health.as_ref().is_some_and(|health| !health.has_recovery_key);
-        if self.is_recovery_key && client_key == domain_key && is_too_old {
-            self.needs_cluster.push(name);
-        }
     }
 
     fn add_to_hybrid_lists(&mut self, client: &'a ClientStatus, domain_key: Option<EscrowKey>) {
-        let is_in_escrow = client.custody.is_some_and(|custody| custody.escrow.is_some());
-        // Empty lists would pass for an all-clear, so the worst is assumed.
-        let is_unknown = self.is_hybrid_use_unknown && is_in_escrow;
-        let algorithms = if is_unknown { vec![encryption::X25519] } else { client.escrow_algorithms.clone() };
+        let algorithms = &client.escrow_algorithms;
         // Without a hybrid key, neither an upgrade nor new keys help.
         if !self.is_hybrid || client.revoked || !algorithms.contains(&encryption::X25519) {
             return;
@@ -232,13 +219,6 @@ fn advice_paragraphs(report: &DomainExplainReport<'_>) -> Vec<String> {
             command!("nuthatch escrow consent")
         ));
     }
-    if !report.needs_cluster.is_empty() {
-        advice.push(format!(
-            "The recovery key reads these machines only through the cluster, and not from a disk: {}. Upgrade nuthatch \
-             on them, and make a backup.",
-            name_list(&report.needs_cluster)
-        ));
-    }
     if report.escrow.is_some() && !report.is_hybrid {
         advice.push(missing_hybrid_key_advice(report.name, report.is_recovery_key));
     }
@@ -256,24 +236,18 @@ fn advice_paragraphs(report: &DomainExplainReport<'_>) -> Vec<String> {
 
 /// The advice for the members that the hybrid key does not protect.
 fn hybrid_key_paragraphs(report: &DomainExplainReport<'_>) -> Vec<String> {
-    if report.is_hybrid && report.is_hybrid_use_unknown {
-        return vec![
-            "It is unknown which machines use the hybrid key. Upgrade all orchestrators to release 0.8.0 or later."
-                .into(),
-        ];
-    }
     let mut advice = Vec::new();
     if !report.without_hybrid_key.is_empty() {
         advice.push(format!(
             "These machines do not use the hybrid key yet, so a future quantum computer could decrypt their backups: \
-             {}. Make a backup on each, with release 0.8.0 or later.",
+             {}. Make a backup on each.",
             name_list(&report.without_hybrid_key)
         ));
     }
     if !report.needs_new_keys.is_empty() {
         advice.push(format!(
             "These machines have encrypted their current keys without the hybrid key, so a future quantum computer \
-             could decrypt their next backups too: {}. Run {} on each, with release 0.8.0 or later.",
+             could decrypt their next backups too: {}. Run {} on each.",
             name_list(&report.needs_new_keys),
             command!("nuthatch key rotate")
         ));

@@ -53,8 +53,6 @@ struct DomainRotateReport<'a> {
 /// The members and tokens that a rotation affects.
 pub(crate) struct DomainRotation {
     members: usize,
-    /// The members whose program may be too old to receive new secrets.
-    older_members: usize,
     /// The tokens that carry the old secrets.
     pub(crate) usable_tokens: Vec<TokenStatus>,
 }
@@ -63,21 +61,14 @@ impl DomainRotation {
     pub(crate) async fn plan(session: &OperatorSession, domain: &Domain) -> Result<Self, CliError> {
         let now = session.env().clock.now();
         let members = session.domain_members(domain).await?;
-        let older_members = members.iter().filter(|member| member.custody.is_none()).count();
         let mut usable_tokens = session.operator.tokens().await?;
         usable_tokens.retain(|token| token.domain == domain.id && tokens::uses_left(token, now) > 0);
-        Ok(Self { members: members.len(), older_members, usable_tokens })
+        Ok(Self { members: members.len(), usable_tokens })
     }
 
     /// The lines of a preview about the backups and the tokens that stop working.
     pub(crate) fn side_effects(&self) -> Vec<String> {
         let mut would = Vec::new();
-        if self.older_members > 0 {
-            would.push(format!(
-                "stop the backups of {} whose version may be too old, until upgraded",
-                count_members(self.older_members)
-            ));
-        }
         for token in &self.usable_tokens {
             would.push(format!("revoke the token {}, which has the old secrets", tokens::name_with_id(token)));
         }

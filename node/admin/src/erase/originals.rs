@@ -1,7 +1,7 @@
 //! Forgets the originals of a rewrite, and lets their replacements take their places.
 //!
-//! An admin signs a link for each pair. An owner cannot, and neither can anybody below cluster version 11. The
-//! replacements then stay imports, which get the pins and are accepted for retention.
+//! An admin signs a link for each pair. An owner cannot. The replacements then stay imports, which
+//! get the pins and are accepted for retention.
 //!
 //! Invariant: an interruption only ever keeps more.
 
@@ -160,16 +160,13 @@ impl RewriteOriginals {
         &staying.map(|pair| pair.original.record.id).collect::<BTreeSet<_>>() - &self.ids()
     }
 
-    /// Signs the links. Returns false if this cluster or this person cannot.
+    /// Signs the links. Returns false if this person cannot.
     async fn link_replacements(
         &self,
         session: &OperatorSession,
         review: &SnapshotReview,
         steps: &RemainingErasure<'_>,
     ) -> Result<bool, CliError> {
-        if !session.operator.supports_replacements().await? {
-            return Ok(false);
-        }
         let pairs: Vec<_> =
             steps.pairs.iter().map(|(original, replacement)| (original.record.id, replacement.record.id)).collect();
         match session.operator.link_replacements((self.client, review), &pairs).await {

@@ -43,8 +43,8 @@ const NO_HYBRID_KEY_STEP: &str = "leave the backups open to a future quantum com
 ///
 /// A recovery key also reads the machines' backups directly from every storage and copy, which leaves no entry in the
 /// audit log. A key counts as one if `escrow create --words` has just made it here, or if you give its words with
-/// --kit-file. That also turns it on for a recovery key from release 0.4.0 or earlier, and adds the hybrid key, which
-/// resists a quantum computer, to one from release 0.7.0 or earlier.
+/// --kit-file. That also turns it on for an existing recovery key, and adds the hybrid key, which resists a quantum
+/// computer, if the key lacks one.
 ///
 /// This needs the root key. Without --yes, the command only shows a preview.
 #[derive(Debug, clap::Args)]
@@ -215,13 +215,13 @@ fn print_result(change: &EscrowKeyChange, report: &EscrowSetReport<'_>, copies: 
     if change.is_recovery_key() {
         output.note(
             "The words read a machine from a disk or bucket once that has the machine's next backup. No log records \
-             such a read. Machines with release 0.4.0 or earlier must be upgraded first.",
+             such a read.",
         );
     }
     if change.upgrades_to_hybrid() {
         output.note(&format!(
-            "The hybrid key protects a machine's later backups once the machine has new keys. Run {} on each, with \
-             release 0.8.0 or later. Earlier backups stay exposed to a future quantum computer.",
+            "The hybrid key protects a machine's later backups once the machine has new keys. Run {} on each. \
+             Earlier backups stay exposed to a future quantum computer.",
             command!("nuthatch key rotate").as_written()
         ));
     } else if change.recipient.is_some() && !change.is_hybrid() {

@@ -12,11 +12,11 @@ use protocol::{replicated::RunKey, wire::ClientStatus};
 
 use super::{args::CommonOrderArgs, await_results};
 
-/// Finds the run with this number. Fails if it was made by a version that keeps only the messages of its last run.
+/// Finds the run with this number. Fails if the machine has no record of it.
 #[env::boxed]
 pub async fn find_run(session: &OperatorSession, client: &ClientStatus, number: u64) -> Result<RunKey, CliError> {
     let id = client.enrollment.client;
-    let (runs, _) = session.operator.runs(id).await?;
+    let runs = session.operator.runs(id).await?;
     let Some(listed) = runs.iter().find(|listed| listed.number == Some(number)) else {
         return Err(CliError::not_found(format!(
             "{} has no run {number}",
@@ -24,7 +24,7 @@ pub async fn find_run(session: &OperatorSession, client: &ClientStatus, number: 
         ))
         .hint(format!("{} lists its runs.", command!("nuthatch client runs {}", id.short()))));
     };
-    // An older client would answer with its last run.
+    // The machine would answer with its last run.
     if listed.record.duration_ms.is_none() {
         return Err(CliError::invalid(format!("run {number} was made by a version that keeps only its last messages"))
             .hint("Leave out --run to fetch those."));

@@ -56,7 +56,7 @@ impl MachineStates {
             let listed = status.clients.iter().find(|(id, ..)| *id == client.enrollment.client);
             match listed {
                 Some((.., Some(_answer))) => false,
-                _ => orders::is_running(order, client, listed.is_some(), self.now),
+                _ => orders::is_running(order, client, self.now),
             }
         };
         self.clients.iter().filter(is_running).map(|client| client.enrollment.client).collect()

@@ -211,7 +211,6 @@ impl<'a> PendingAmendment<'a> {
         }
         let (number, before) = self.session.operator.policies().await?;
         let after = apply_revision(&before, &mut revision)?;
-        self.session.operator.require_jobs_for(&before, &after).await?;
         let consequences = self.preview(&before, &after).await;
         Ok(AmendOutcome {
             revision: number,

@@ -179,18 +179,6 @@ fn next_step(finding: &PreviewFinding, machines: &BTreeSet<AffectedMachine>) -> 
             Some("The job has no other source. If you no longer need it, remove the job.".into())
         }
         (ChangeEffect::NeedsNewKit, _) => Some(NEW_KIT_ADVICE.into()),
-        (
-            ChangeEffect::Stops(BackupObstacle::JobsNeedUpgrade(_))
-            | ChangeEffect::MayStop(BackupObstacle::JobsNeedUpgrade(_)),
-            job,
-        ) => {
-            let until_then = if job.is_some() {
-                "the job will become late"
-            } else {
-                "nothing is backed up, because main has no sources"
-            };
-            Some(format!("Upgrade Nuthatch on each machine that is too old. Otherwise {until_then}."))
-        }
         (ChangeEffect::RemovesJob, Some(job)) if !job.is_main() => {
             let client = match machines.first() {
                 Some(only) if machines.len() == 1 => client_word(&only.name, &only.client),
@@ -217,16 +205,10 @@ fn next_step(finding: &PreviewFinding, machines: &BTreeSet<AffectedMachine>) -> 
 fn obstacle_clause(obstacle: &BackupObstacle) -> String {
     match obstacle {
         BackupObstacle::MinVersion(least) => format!("the installed Nuthatch is older than {least}"),
-        BackupObstacle::JobsNeedUpgrade(since) => {
-            format!("the installed Nuthatch is older than {since} and knows only the job main")
-        }
         BackupObstacle::NoSources => "the policy has no sources".into(),
         BackupObstacle::AllExcluded => "the policy excludes everything inside its sources".into(),
         BackupObstacle::NoSchedule => "no further run is scheduled".into(),
         BackupObstacle::StorageMissing => "the policy's storage does not exist".into(),
-        BackupObstacle::StorageNeedsUpgrade(name) => {
-            format!("the installed Nuthatch is too old for the storage {name}")
-        }
         BackupObstacle::StorageFull(name) => format!("the storage {name} is full"),
         BackupObstacle::StorageUnreachable(name) => format!("the orchestrator cannot read the storage {name}"),
         BackupObstacle::Quota => "the quota is already reached".into(),

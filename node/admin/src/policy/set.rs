@@ -31,7 +31,7 @@ Examples:
   nuthatch policy set cluster schedule=02:00 'exclude+=*.iso'
   nuthatch policy set tag:web sources=/etc sources=/srv before+=dump
   nuthatch policy set client:ada --path /home/ada/Videos max_file_size=1GB
-  nuthatch policy set cluster min_version=0.1.0 --fixed
+  nuthatch policy set cluster min_version=0.9.0 --fixed
   nuthatch policy set tag:web --unset before
   nuthatch policy set client:nas --job db sources=/dumps keep_within=2d
   nuthatch policy set client:nas --job dump schedule=manual overdue=36h

@@ -144,7 +144,7 @@ pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliE
         output.note("Note: Pruning of this storage is now off, because archived packs cannot be pruned.");
     }
     if storage.has_flag(StorageFlag::PlainHttp) {
-        output.note(&format!("Note: {PLAIN_HTTP_RISK} Clients need nuthatch 0.2.0 or later."));
+        output.note(&format!("Note: {PLAIN_HTTP_RISK}"));
     }
     Ok(())
 }

@@ -205,9 +205,8 @@ async fn prune_and_report(
     let after = run_once(session, repository, options, output).await?;
     let records_after = session.operator.record_counts(repository).await?;
 
-    let records = records_before
-        .zip(records_after)
-        .map(|(before, after)| RecordCounts { dropped: after.dropped.saturating_sub(before.dropped), ..after });
+    let records =
+        RecordCounts { dropped: records_after.dropped.saturating_sub(records_before.dropped), ..records_after };
     let locked_until = end_of_locks(session, before, &after).await?;
     print_report(before, &after, records, locked_until, options, output)?;
 
@@ -334,7 +333,7 @@ async fn change_schedule(
 fn print_report(
     before: &StoragePruning,
     after: &StoragePruning,
-    records: Option<RecordCounts>,
+    records: RecordCounts,
     locked_until: Option<UnixMillis>,
     options: PruneOptions,
     output: CommandOutput,
@@ -351,8 +350,8 @@ fn print_report(
         bytes_downloaded: repack_download_bytes(work.bytes_copied),
         bytes_freed: work.bytes_freed(),
         waiting_until_ms: waits_until(after).map(|until| until.0),
-        records_dropped: records.map(|records| records.dropped),
-        records: records.map(|records| records.records),
+        records_dropped: Some(records.dropped),
+        records: Some(records.records),
         locked_until_ms: locked_until.map(|until| until.0),
     };
     let is_irreversible = options.irreversible || after.schedule.is_some_and(|schedule| schedule.irreversible);

@@ -81,11 +81,6 @@ pub async fn run(args: StorageUsageArgs, output: CommandOutput) -> Result<(), Cl
     OperatorSession::with(&args.home, async |session| {
         let storage = fetch_pruning(session, args.name.as_deref()).await?;
         if let Some(CapacityArg(bytes)) = args.capacity {
-            if current_space(session, storage.repository).await?.is_none() {
-                return Err(
-                    CliError::invalid("the orchestrators are too old to watch a capacity").hint("Upgrade them.")
-                );
-            }
             let record = find_among(&storages(session).await?, &storage.repository.to_string())?.clone();
             session.operator.set_capacity(record, bytes).await?;
         }
@@ -146,7 +141,7 @@ pub(super) async fn measure(
     Ok(storage)
 }
 
-/// The space of a storage. None if the orchestrator runs an older program.
+/// The space of a storage. None if the orchestrator does not know the storage yet.
 pub(super) async fn current_space(
     session: &OperatorSession,
     repository: RepositoryId,

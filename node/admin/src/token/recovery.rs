@@ -51,7 +51,6 @@ pub async fn create(session: &OperatorSession, request: RecoveryTokenRequest<'_>
     let token = session.operator.add_recovery_token(new_token, &secrets).await?;
 
     let mut notes = facts_to_check(client, &all_clients);
-    notes.push("The machine that uses the token needs Nuthatch 0.4.0 or later.".to_owned());
     notes.push(instructions(client, request.is_read_only, &human::time(expires)));
     Ok(CreatedToken {
         id: token.0.id(),

@@ -107,7 +107,7 @@ impl HostPaths<'_> {
             names.push(job.to_string());
         }
         let message = format!(
-            "The sources became the jobs {}, which need Nuthatch 0.6.0 on the machine. The job main has no sources. Its \
+            "The sources became the jobs {}. The job main has no sources. Its \
              keep_ fields have the highest counts, for snapshots that belong to no other job.",
             names.join(", ")
         );

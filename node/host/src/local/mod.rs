@@ -58,7 +58,7 @@ impl LocalDialer for AgentDialer {
     async fn dial(&self) -> io::Result<Box<dyn LocalStream>> {
         system::dial(&self.address).await.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
-                io::Error::new(error.kind(), "it is not running, or is older than 0.4.0")
+                io::Error::new(error.kind(), "it is not running")
             }
             _ => error,
         })

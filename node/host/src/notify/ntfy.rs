@@ -9,7 +9,7 @@ use super::{
     services::{NTFY, WebhookRequest},
 };
 
-/// The text by which a stored target is recognized as ntfy's. Earlier releases render it as the body.
+/// The text by which a stored target is recognized as ntfy's.
 pub const TEMPLATE: &str = "{{ title }}\n\n{{ text }}";
 
 /// Builds the request. A title, priority or link in the target's own headers or URL takes precedence.

@@ -188,7 +188,7 @@ mod tests {
         let mut file = EncryptedKeyFile::encrypt(KeyKind::Root, &[7; 32], None, &decomposed, &OsRandom).unwrap();
         file.decrypt(KeyKind::Root, &composed).unwrap();
 
-        // Release 0.1.0 derived the key from the bytes as they were typed.
+        // The oldest keys were derived from the bytes as they were typed.
         let key = file.kdf.derive("cafe\u{301}").unwrap();
         let mut buffer = vec![7; 32];
         encryption::seal_in_place(&key, &encryption::counter_nonce(0), &file.public().unwrap().0, &mut buffer);

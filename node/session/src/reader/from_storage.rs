@@ -30,7 +30,7 @@ pub(super) struct FromStorageArgs {
     /// credential that can get and list objects. A directory, which is that of the built-in storage or a copy of a
     /// bucket, needs no credential. An sftp: or rclone: address is mounted with your own login. Nothing is written to
     /// the storage.
-    #[arg(long = "from-storage", alias = "endpoint", value_name = "URL|DIR")]
+    #[arg(long = "from-storage", value_name = "URL|DIR")]
     #[arg(conflicts_with_all = ["orchestrators", "token_file"])]
     pub(super) endpoint: Option<String>,
     /// With a recovery key, the machine to read: its name at enrollment, or a prefix of its id. Without this option,

@@ -6,7 +6,7 @@ use protocol::replicated::Cause;
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
-/// A cause for output. In JSON it keeps the phrases of 0.1.0, which are the only way for a script to identify it.
+/// A cause for output. In JSON it has fixed phrases, which are the only way for a script to identify it.
 #[derive(Debug, Clone, Copy, JsonSchema)]
 #[schemars(with = "String")]
 pub struct CauseText(pub Cause);

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::activity;
 
-/// A passed check. Clients before 0.4.0 report only its time.
+/// A passed check. Of an old one, only the time is known.
 #[derive(Serialize, JsonSchema)]
 pub struct CheckJson {
     at_ms: u64,

@@ -61,7 +61,6 @@ fn home_text(home: HomeCoverage) -> &'static str {
 pub fn knowledge_caveat(verdict: &LocalVerdict, now: UnixMillis) -> Option<String> {
     match verdict.knowledge {
         AssessmentAge::Current => None,
-        AssessmentAge::Limited => Some("The server runs an older version, which does not report every problem.".into()),
         AssessmentAge::AsOf(at) => Some(format!(
             "The server last reported on the backups {} ago. Later problems may not be shown.",
             duration_text(now.millis_since(at))

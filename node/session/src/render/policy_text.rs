@@ -277,7 +277,7 @@ mod tests {
         assert!(write(&layer).contains("\n[job.db]\noverdue = "), "{}", write(&layer));
         assert_eq!(read(&write(&layer)), Ok(layer));
 
-        // Release 0.5.0 exports the keys as they are stored.
+        // An old export has the keys as they are stored.
         let exported = "'overdue@db' = '2d'\n'sources@db'.only = ['/dumps']\nfixed = ['overdue@db']";
         assert_eq!(lines(&read(exported).unwrap()), stored);
         let unreadable = read("'nice@A B' = 1").unwrap();

@@ -25,6 +25,7 @@ use node_session::{
 use protocol::{
     failure::Code,
     local::{LocalRight, Request},
+    replicated::IssueKind,
     time::UnixMillis,
 };
 use schemars::JsonSchema;
@@ -78,11 +79,13 @@ pub(super) async fn status(agent: &LocalLink) -> Result<MachineStatus<UserStatus
     let status = local::status(agent).await.map_err(agent_error)?;
     let now = SystemClock::new().now();
     let verdict = LocalVerdict::of(&status, now);
+    let concerns = [IssueKind::Held, IssueKind::Damaged, IssueKind::CheckFailed];
+    let concern = concerns.into_iter().find(|kind| verdict.machine.issues.contains(kind));
     let report = UserStatusReport {
         resident: status.is_scheduled,
         connected: status.is_connected,
         late: status.is_late(now) || verdict.machine.grade == HealthGrade::Late,
-        concern: local_users::LegacyConcern::of(&status).map(|concern| concern.kind().to_string()),
+        concern: concern.map(|kind| kind.to_string()),
         last_complete_ms: status.last_complete.map(|at| at.0),
         running: status.running.map(|backup| RunningJson::new(backup, status.backup_rate)),
         restoring: status.restoring.map(RestoringJson::from),

@@ -136,7 +136,7 @@ impl<R: Serialize> MachineStatus<R> {
     fn json(&self, error: Option<MachineStatusError>) -> MachineStatusReport<'_, R> {
         let LocalVerdict { machine, knowledge, home, .. } = &self.verdict;
         let as_of = match *knowledge {
-            AssessmentAge::Current | AssessmentAge::Limited => Some(self.now),
+            AssessmentAge::Current => Some(self.now),
             AssessmentAge::AsOf(at) => Some(at),
             AssessmentAge::Absent => None,
         };

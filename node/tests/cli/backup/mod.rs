@@ -11,7 +11,6 @@ pub mod fs_snapshots;
 pub mod hooks;
 pub mod interrupted;
 pub mod jobs;
-pub mod jobs_with_old_release;
 pub mod live_writers;
 pub mod local_disk_faults;
 pub mod mmap_writes;

@@ -15,8 +15,6 @@ use protocol::{
     ids::ClientId,
     kit_words::KitWords,
     record::{Domain, Payload},
-    replicated::cluster_version::HYBRID_BOXES,
-    wire,
 };
 use serde_json::{Value, json};
 
@@ -137,10 +135,6 @@ fn hybrid_state(explained: &Value) -> Value {
     json!([explained["is_hybrid"], explained["without_hybrid_key"], explained["needs_new_keys"]])
 }
 
-async fn cluster_version(session: &OperatorSession) -> Option<u8> {
-    session.operator.call(wire::GetVersions {}).await.unwrap().active
-}
-
 #[test]
 #[ignore = "variation"]
 fn release_0_7_0_gets_a_hybrid_key_and_its_words_restore_earlier_and_later_snapshots() {
@@ -159,10 +153,6 @@ fn release_0_7_0_gets_a_hybrid_key_and_its_words_restore_earlier_and_later_snaps
 
     sample.run("escrow set sample --kit-file words --yes --passphrase-file passphrase --home home").well();
     assert_eq!(explain(), json!([true, ["sample"], []]));
-    eventually(
-        || with_session(&home, async |session| cluster_version(session).await),
-        |active| *active >= Some(HYBRID_BOXES),
-    );
     back_up("under the old keys");
     assert_eq!(explain(), json!([true, [], ["sample"]]), "earlier commits give its ring key away");
     sample.run("key rotate --yes --data-dir client").well();

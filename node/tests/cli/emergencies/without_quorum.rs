@@ -2,15 +2,14 @@
 
 use std::{fs, time::Duration};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{
     emergencies::recovery_kits::words,
     operations::cluster::Cluster,
     support::{
         agent::{eventually, polls_every},
-        fleet::{Done, Fleet, Node, put, run},
-        host::isolated,
+        fleet::{Done, Fleet, put, run},
         trees::{files_below, put_noise, restored_path},
     },
 };
@@ -156,24 +155,4 @@ fn data_that_the_survivor_cannot_find_is_not_called_lost() {
     let done = cluster.fleet.client("c", &["restore", "latest", &cluster.fleet.file("back")]);
     let said = format!("{}{}", done.stdout, done.stderr);
     assert!(done.code != 0 && said.contains("may only have moved") && !said.contains("restore-trash"), "{done:?}");
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn client_restores_through_an_earlier_release() {
-    let program = std::env::var_os("NUTHATCH_TEST_OLD_CLIENT").expect("NUTHATCH_TEST_OLD_CLIENT is set");
-    let mut fleet = Fleet::waiting();
-    let config = fleet.path("old.toml");
-    let role = "roles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n";
-    put(&config, &format!("data_dir = {:?}\n{role}", fleet.path("old")));
-    fleet.orchestrator = Node::start_as(isolated(program), &config, &["listening on ", "code "]);
-    fleet.init(&fleet.orchestrator.said[1]).well();
-    fleet.add_storage("main", &[]).well();
-    fleet.operator(&["domain", "create", "laptops", "--storage", "main"]).well();
-    fleet.enroll("c", &fleet.token(&[])).well();
-
-    back_up(&fleet, "first");
-    assert_restores(&fleet, "latest", "first", 0, &[]);
-    assert_eq!(fleet.client("c", &["snapshot", "list"]).well()["snapshots"].as_array().unwrap().len(), 1);
-    assert_eq!(fleet.client("c", &["snapshot", "list", "--forgotten"]).well()["snapshots"], json!([]));
 }

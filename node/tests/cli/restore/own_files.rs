@@ -23,7 +23,7 @@ use protocol::{
     },
     local::{
         HEADER_LEN, Request,
-        files::{Chunks, FileRequest, OwnExcerpt, SnapshotList, SnapshotSource},
+        files::{Chunks, FileRequest, KnownSnapshots, OwnExcerpt, OwnNames, SnapshotSource},
         frame,
     },
 };
@@ -177,7 +177,7 @@ impl Socket {
 
     /// The reference to the caller's home in the newest snapshot. Each directory above it must have one entry.
     fn home(&mut self) -> (SnapshotSource, Branch) {
-        let list: SnapshotList = self.call(FileRequest::Snapshots).unwrap();
+        let KnownSnapshots { list, .. } = self.call(FileRequest::KnownSnapshots).unwrap();
         let newest = list.records.last().unwrap();
         let own: Option<OwnExcerpt> = self.call(FileRequest::Excerpt(newest.id)).unwrap();
         let excerpt = own.unwrap().excerpt;
@@ -252,11 +252,11 @@ fn two_accounts_read_their_own_files_and_nobody_elses() {
     machine.agent.kill();
     machine.agent = start_agent(&machine.fleet);
     eventually(|| machine.ann.run(&["status"]), |done| done.code == 0);
-    let request = FileRequest::Names { source, branch };
+    let request = FileRequest::OwnNames { source, branch };
     let mut socket = machine.ann.connect();
-    eventually(|| socket.call::<Names>(request.clone()), Result::is_ok).unwrap();
+    eventually(|| socket.call::<OwnNames>(request.clone()), Result::is_ok).unwrap();
     machine.fleet.set("cluster", &["local_users=status"]);
-    eventually(|| socket.call::<Names>(request.clone()).err().map(|it| it.code), |code| *code == Some(Code::Denied));
+    eventually(|| socket.call::<OwnNames>(request.clone()).err().map(|it| it.code), |code| *code == Some(Code::Denied));
     machine.ann.run(&["ls", "latest"]).fails(1, "denied", &["local_users"]);
 }
 
@@ -265,13 +265,13 @@ fn speak_to_the_socket(machine: &Machine) {
     let (source, bobs) = machine.bob.connect().home();
     let mut socket = machine.ann.connect();
     let (_, anns) = socket.home();
-    let home = entries(socket.call(FileRequest::Names { source, branch: anns.clone() }).unwrap());
+    let home = entries(socket.call::<OwnNames>(FileRequest::OwnNames { source, branch: anns.clone() }).unwrap().names);
     assert_eq!(home.iter().map(|entry| &entry.name.0[..]).collect::<Vec<_>>(), [b"docs"]);
 
     let with_filter = |under| Branch { node: ChunkRef { under, ..anns.node }, ..anns.clone() };
     let as_bob = with_filter(Under::Own(machine.bob.uid));
     for branch in [bobs.clone(), as_bob, with_filter(Under::Own(0)), with_filter(Under::Generation(0))] {
-        assert_eq!(socket.call::<Names>(FileRequest::Names { source, branch }).unwrap_err().code, Code::Denied);
+        assert_eq!(socket.call::<OwnNames>(FileRequest::OwnNames { source, branch }).unwrap_err().code, Code::Denied);
     }
 
     let chunks: Chunks = socket.call(FileRequest::Chunks { source, ids: vec![anns.node.id, bobs.node.id] }).unwrap();

@@ -9,12 +9,9 @@ use std::{
     process::{Command, Stdio},
 };
 
-use protocol::replicated::cluster_version;
-
 use crate::{
     backup::deduplication::number,
     support::{
-        agent::eventually,
         fleet::{Done, FAKETIME, Fleet, Node, nuthatch, put, run},
         host::split_line,
         trees::{assert_same_content, copy_tree, put_noise, restored_path},
@@ -31,8 +28,6 @@ type Program = Option<OsString>;
 /// A cluster with one client, whose commands run in the fleet's directory.
 struct Site {
     fleet: Fleet,
-    /// The program of the orchestrator and the admin.
-    server: Program,
     client: Program,
     /// The days by which all clocks are ahead.
     days: u32,
@@ -48,7 +43,7 @@ fn old_program() -> Program {
 #[test]
 #[ignore = "takes minutes"]
 fn a_client_backs_up_and_restores_across_a_drop() {
-    let mut site = Site::with_purged_snapshots(None, None);
+    let mut site = Site::with_purged_snapshots(None);
     assert_eq!(site.admin("storage prune --now").well()["records_dropped"], 0, "the records are not due yet");
     site.pass_month();
     site.drop_records_and_restore();
@@ -57,29 +52,15 @@ fn a_client_backs_up_and_restores_across_a_drop() {
 #[test]
 #[ignore = "takes minutes, and needs an earlier release"]
 fn an_old_client_backs_up_and_restores_across_a_drop() {
-    let mut site = Site::with_purged_snapshots(None, old_program());
+    let mut site = Site::with_purged_snapshots(old_program());
     site.pass_month();
-    site.drop_records_and_restore();
-}
-
-#[test]
-#[ignore = "takes minutes, and needs an earlier release that can prune"]
-fn an_old_cluster_drops_nothing_until_the_first_prune_after_its_upgrade() {
-    let mut site = Site::with_purged_snapshots(old_program(), old_program());
-    site.server = None;
-    site.pass_month();
-    let level = || site.admin("cluster status").json()["level"].as_u64();
-    eventually(level, |level| *level >= Some(cluster_version::FLOORS.into()));
-    site.back_up();
-    site.admin("storage prune --dry-run").well();
-    assert_eq!(site.count_dropped(), 0);
     site.drop_records_and_restore();
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn a_newer_disk_that_is_added_after_a_drop_keeps_its_backup_until_that_is_given_up() {
-    let mut site = Site::with_purged_snapshots(None, None);
+    let mut site = Site::with_purged_snapshots(None);
     let shared = site.fleet.path("source/shared");
     put_noise(&shared, "only in a purged snapshot and in the newer one", 500_000);
     site.back_up();
@@ -120,11 +101,11 @@ fn a_newer_disk_that_is_added_after_a_drop_keeps_its_backup_until_that_is_given_
 
 impl Site {
     /// Makes a history in which all snapshots but the newest are purged.
-    fn with_purged_snapshots(server: Program, client: Program) -> Self {
+    fn with_purged_snapshots(client: Program) -> Self {
         let mut fleet = Fleet::waiting();
         fleet.orchestrator.kill();
         fs::remove_dir_all(fleet.path("orchestrator")).unwrap();
-        let mut site = Self { fleet, server, client, days: 0, purged: Vec::new(), kept: Vec::new() };
+        let mut site = Self { fleet, client, days: 0, purged: Vec::new(), kept: Vec::new() };
         site.start_orchestrator();
         let [address, code] = [0, 1].map(|line| &site.fleet.orchestrator.said[line]);
         site.admin(&format!("cluster init --name test --orchestrator a={address}#{code} --passphrase-file passphrase"))
@@ -157,7 +138,7 @@ impl Site {
     }
 
     fn admin(&self, line: &str) -> Done {
-        run(self.command(&self.server).args(split_line(line)).args(["--json", "--home", "home"]))
+        run(self.command(&None).args(split_line(line)).args(["--json", "--home", "home"]))
     }
 
     fn client(&self, line: &str) -> Done {
@@ -172,7 +153,7 @@ impl Site {
 
     fn start_orchestrator(&mut self) {
         let config = self.fleet.path("orchestrator.toml");
-        self.fleet.orchestrator = Node::start_as(self.command(&self.server), &config, &["listening on ", "code "]);
+        self.fleet.orchestrator = Node::start_as(self.command(&None), &config, &["listening on ", "code "]);
     }
 
     /// Restarts the nodes at a time when the records of the purged snapshots are due.
@@ -244,9 +225,7 @@ impl Site {
         self.assert_intact(Self::client, &[]);
         self.fleet.orchestrator.kill();
         fs::remove_dir_all(self.fleet.path("a")).unwrap();
-        // Prune records are newer than the first release, whose kit therefore also lists the purged snapshots.
-        let is_first_release = run(self.command(&self.client).arg("--version")).stdout.contains(" 0.1.0");
-        self.assert_intact(Self::by_kit, if is_first_release { &self.purged } else { &[] });
+        self.assert_intact(Self::by_kit, &[]);
     }
 
     /// Fails unless exactly these purged snapshots and the kept ones are listed, and each kept one restores and verifies.

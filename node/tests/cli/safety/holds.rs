@@ -30,8 +30,8 @@ fn about(machine: &Member<'_>, line: &str) -> Value {
 }
 
 /// Whether retention keeps each snapshot.
-fn kept(machine: &Member<'_>, options: &str) -> Vec<bool> {
-    let preview = about(machine, &format!("snapshot retention {options}"));
+fn kept(machine: &Member<'_>, command: &str) -> Vec<bool> {
+    let preview = about(machine, &format!("snapshot {command}"));
     preview["snapshots"].as_array().unwrap().iter().map(|it| it["state"] == "keep").collect()
 }
 
@@ -50,21 +50,21 @@ fn a_mistaken_ignore_file_is_held_until_an_admin_releases_it() {
     // Moving the data to another depth changes no size.
     fs::rename(machine.path("source/first"), machine.path("source/other/photos")).unwrap();
     machine.run(&["backup"]).well();
-    assert_eq!((kept(&machine, ""), is_reported(&machine)), (vec![false, true], false));
+    assert_eq!((kept(&machine, "retention"), is_reported(&machine)), (vec![false, true], false));
 
     put(&machine.path("source/.nuthatchignore"), "photos\n");
     for _ in 0..2 {
         machine.run(&["backup"]).well();
     }
-    assert_eq!(kept(&machine, "--release-holds"), [false, false, false, true]);
-    assert_eq!((kept(&machine, ""), is_reported(&machine)), (vec![false, true, false, true], true));
+    assert_eq!(kept(&machine, "release-holds"), [false, false, false, true]);
+    assert_eq!((kept(&machine, "retention"), is_reported(&machine)), (vec![false, true, false, true], true));
     // The count includes the third snapshot until the leader's next round has expired it.
     eventually(
         || admin(machine.fleet, "policy set cluster retention_holds=off --dry-run").well(),
         |it| it["expiring"] == 1,
     );
     about(&machine, "snapshot release-holds --yes");
-    assert_eq!((kept(&machine, ""), is_reported(&machine)), (vec![false, false, false, true], false));
+    assert_eq!((kept(&machine, "retention"), is_reported(&machine)), (vec![false, false, false, true], false));
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn the_advised_release_ends_the_hold_of_one_job_at_a_time() {
         fs::remove_dir_all(machine.path(&format!("{source}/videos"))).unwrap();
         machine.run(&["backup", "--job", job]).well();
     }
-    assert_eq!(kept(&machine, ""), [true; 4]);
+    assert_eq!(kept(&machine, "retention"), [true; 4]);
     let shown = about(&machine, "client show");
     assert!(shown.to_string().contains("Also affected: archive."), "{shown}");
     assert!(shown["jobs"][1]["last_good_ms"].as_u64() < shown["jobs"][1]["last_run_ms"].as_u64(), "{shown}");
@@ -93,7 +93,7 @@ fn the_advised_release_ends_the_hold_of_one_job_at_a_time() {
             expected.iter().filter(|it| **it).count()
         );
         about(&machine, &format!("snapshot release-holds --snapshot {id} --yes"));
-        assert_eq!(kept(&machine, ""), expected);
+        assert_eq!(kept(&machine, "retention"), expected);
     }
     assert!(!is_reported(&machine));
 }
@@ -117,7 +117,7 @@ fn an_exclusion_in_the_policy_raises_no_alarm_and_keeps_the_snapshot_before_it()
     for _ in 0..2 {
         machine.run(&["backup"]).well();
     }
-    eventually(|| kept(&machine, ""), |kept| *kept == [false, true, false, true]);
+    eventually(|| kept(&machine, "retention"), |kept| *kept == [false, true, false, true]);
     assert!(!is_reported(&machine));
     // The first snapshot without the files has expired, and the next one still accounts for them.
     eventually(|| machine.run(&["snapshots"]).well(), |it| it["snapshots"].as_array().unwrap().len() == 2);
@@ -142,7 +142,7 @@ fn a_link_that_moves_is_one_series_and_a_policy_change_counts_the_expiring() {
         machine.run(command).well();
     }
     assert_eq!(admin(machine.fleet, "policy set cluster keep_last=1").well()["expiring"], 2);
-    assert_eq!(kept(&machine, ""), [false, false, true]);
+    assert_eq!(kept(&machine, "retention"), [false, false, true]);
 }
 
 /// Backs up `source` and the tiny source `disk`, makes the second one fail, and then repairs it.
@@ -202,7 +202,7 @@ fn a_loss_is_held_if_it_halves_only_the_chunks_or_only_the_bytes(shared: &Shared
     }
     back_up(&machine);
     // A snapshot is also kept until it is measured, which may take longer than a preview waits.
-    let await_kept = |newest: &[bool]| eventually(|| kept(&machine, ""), |kept| kept.ends_with(newest));
+    let await_kept = |newest: &[bool]| eventually(|| kept(&machine, "retention"), |kept| kept.ends_with(newest));
 
     // Each loss leaves the other measure above nine tenths, which alone would count as the return of the data.
     for (lost, before_loss) in [("source/small", 0), ("source/large", 2)] {
@@ -233,12 +233,12 @@ fn replaced_files_raise_an_issue_whose_command_restores_them(shared: &SharedFlee
 
     let command = format!("`nuthatch restore {} restored`", &clean[..8]);
     eventually(|| about(&machine, "client show").to_string(), |shown| shown.contains(&command));
-    assert_eq!(kept(&machine, ""), [false, true, true]);
+    assert_eq!(kept(&machine, "retention"), [false, true, true]);
     machine.run(&["restore", &clean[..8], &machine.file("restored")]).well();
     assert!(fs::read(machine.file("restored") + &machine.file("source/7")).unwrap() == original);
 
     about(&machine, "snapshot release-holds --yes");
-    assert_eq!((kept(&machine, ""), is_reported(&machine)), (vec![false, false, true], false));
+    assert_eq!((kept(&machine, "retention"), is_reported(&machine)), (vec![false, false, true], false));
 }
 
 fn a_snapshot_that_is_kept_for_a_loss_of_a_third_can_be_released(shared: &SharedFleet) {
@@ -259,7 +259,7 @@ fn a_snapshot_that_is_kept_for_a_loss_of_a_third_can_be_released(shared: &Shared
     eventually(reason, |reason| reason == "later backups lack much of its data");
     assert!(!is_reported(&machine));
     about(&machine, "snapshot release-holds --yes");
-    eventually(|| kept(&machine, ""), |kept| *kept == [false, false, true]);
+    eventually(|| kept(&machine, "retention"), |kept| *kept == [false, false, true]);
 }
 
 #[test]
@@ -281,12 +281,12 @@ fn a_small_source_that_is_empty_is_held_until_it_is_back(shared: &SharedFleet) {
     for _ in 0..2 {
         assert_eq!(machine.run(&["backup"]).json()["problems"], 1);
     }
-    assert_eq!((kept(&machine, ""), is_reported(&machine)), (vec![true, false, true], true));
+    assert_eq!((kept(&machine, "retention"), is_reported(&machine)), (vec![true, false, true], true));
     assert!(about(&machine, &format!("snapshot forget {good} --client")).to_string().contains("is held"));
     assert!(about(&machine, "snapshot forget --all --client").to_string().contains("is held"));
     put(&machine.path("disk/file"), "precious");
     machine.run(&["backup"]).well();
-    assert_eq!((kept(&machine, ""), is_reported(&machine)), (vec![false, false, false, true], false));
+    assert_eq!((kept(&machine, "retention"), is_reported(&machine)), (vec![false, false, false, true], false));
 }
 
 fn a_missing_source_is_held_until_it_is_back(shared: &SharedFleet) {
@@ -309,7 +309,7 @@ fn a_missing_source_that_returns_empty_stays_held(shared: &SharedFleet) {
     back_up(&machine);
     fs::create_dir(machine.path("disk")).unwrap();
     back_up(&machine);
-    assert_eq!((kept(&machine, ""), is_reported(&machine)), (vec![true, false, true], true));
+    assert_eq!((kept(&machine, "retention"), is_reported(&machine)), (vec![true, false, true], true));
 }
 
 #[test]
@@ -331,7 +331,7 @@ fn a_broken_link_among_the_matches_of_a_wildcard_displaces_nothing(shared: &Shar
     for _ in 0..2 {
         assert!(machine.run(&["backup"]).json()["snapshot"].is_string());
     }
-    assert_eq!((kept(&machine, ""), is_reported(&machine)), (vec![true, false, true], true));
+    assert_eq!((kept(&machine, "retention"), is_reported(&machine)), (vec![true, false, true], true));
 }
 
 fn an_unreadable_source_stays_in_the_snapshots_and_needs_no_hold(shared: &SharedFleet) {
@@ -355,7 +355,7 @@ fn an_unreadable_source_stays_in_the_snapshots_and_needs_no_hold(shared: &Shared
         }
         set_mode(0o700);
 
-        assert_eq!((kept(&machine, ""), is_reported(&machine)), (vec![false, false, true], false));
+        assert_eq!((kept(&machine, "retention"), is_reported(&machine)), (vec![false, false, true], false));
         machine.run(&["restore", &format!("latest:{}", machine.file("disk/file")), &machine.file("back")]).well();
         assert_eq!(fs::read_to_string(machine.path("back/file")).unwrap(), "precious");
     }

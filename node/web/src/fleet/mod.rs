@@ -200,10 +200,6 @@ pub(super) fn router(fleet: Arc<FleetState>) -> Router {
         .route("/report.html", get(report::download_html))
         .route("/report.csv", get(report::download_csv))
         .route("/audit", get(cluster::audit_log))
-        // Release 0.2.0 had these three pages below the storage.
-        .route("/storage/orchestrators", get(cluster::orchestrators))
-        .route("/storage/alerts", get(cluster::alerts))
-        .route("/storage/audit", get(cluster::audit_log))
         .route("/policies", get(policies::list))
         .route("/policies/history", get(policies::history))
         .route("/policies/edit", get(editor::show).merge(post(editor::submit)))

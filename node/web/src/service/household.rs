@@ -20,7 +20,7 @@ const SETUP_FILE: &str = "setup.json";
 /// A grant is in force without the cluster, so withdrawing one does not wait long for it.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An empty file in the service's directory. It is no setting, because release 0.6.0 rejects unknown keys.
+/// An empty file in the service's directory, which marks it as a household's.
 pub(super) const MARKER_FILE: &str = "household";
 
 /// The account under which systemd runs the service.

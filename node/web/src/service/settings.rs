@@ -138,7 +138,6 @@ impl WebServiceSettings {
     pub(super) fn to_toml(&self) -> String {
         let Self { url, behind_proxy, allow_http, .. } = self;
         let listen = self.socket();
-        // Older releases refuse an unknown key.
         let proxy_login = if self.proxy_login { "proxy_login = true\n" } else { "" };
         format!(
             "# Written by `nuthatch web init`. docs/fleet/web.md describes the settings.\n\

@@ -75,7 +75,7 @@ impl UserFileServer {
         }
         // The semaphore is never closed, and serves its waiters in order.
         let _turn = self.read_permits.acquire().await;
-        let is_listing = matches!(request, FileRequest::Snapshots | FileRequest::KnownSnapshots);
+        let is_listing = request == FileRequest::KnownSnapshots;
         let answer = Box::pin(self.read(user, request)).await;
         if is_listing || answer.is_err() {
             self.env.clock.sleep(ORCHESTRATOR_DELAY).await;
@@ -85,20 +85,15 @@ impl UserFileServer {
 
     async fn read(&self, user: &LocalUser, request: FileRequest) -> Result<Vec<u8>, RepoError> {
         let catalog = self.open_or_reuse_catalog()?;
-        if matches!(request, FileRequest::Snapshots | FileRequest::KnownSnapshots | FileRequest::Excerpt(_)) {
+        if matches!(request, FileRequest::KnownSnapshots | FileRequest::Excerpt(_)) {
             self.refresh_if_clone_detected(&catalog).await?;
         }
         Ok(match request {
-            FileRequest::Snapshots => match list_for_user(&catalog).await? {
-                KnownSnapshots { list, isolation: None } => success_frame(&list),
-                // A caller of this request could not warn its user.
-                _ => return Err(RepoError::new(RepoErrorKind::Retry, "the orchestrator has no quorum")),
-            },
+            FileRequest::Unused0 | FileRequest::Unused2 => {
+                return Err(RepoError::invalid("this program is older than the agent: run the installed nuthatch"));
+            }
             FileRequest::KnownSnapshots => success_frame(&list_for_user(&catalog).await?),
             FileRequest::Excerpt(id) => success_frame(&excerpt_for_user(&catalog, user, id).await?),
-            FileRequest::Names { source, branch } => {
-                success_frame(&user.read_own_names(&*view_of_source(&catalog, source).await?, branch).await?.names)
-            }
             FileRequest::OwnNames { source, branch } => {
                 success_frame(&user.read_own_names(&*view_of_source(&catalog, source).await?, branch).await?)
             }

@@ -21,7 +21,7 @@ use std::{
 use actors_net::ClusterLink;
 use control::{
     health::verdict::{ClusterAssessment, HomeCoverage},
-    local_users::{self, LegacyConcern, LocalUserPolicy},
+    local_users::{self, LocalUserPolicy},
 };
 use env::{
     Env,
@@ -37,8 +37,8 @@ use protocol::{
 use repo::LocalUser;
 use serde::Serialize;
 
+use self::files::UserFileServer;
 pub(super) use self::user_backup::UserBackupRequest;
-use self::{files::UserFileServer, inquiry::HealthAnswer};
 use super::scheduler::PolicyReceiver;
 use crate::{
     LocalBackupProgress,
@@ -237,7 +237,7 @@ impl LocalUserServer {
         status
     }
 
-    fn status(&self, answer: HealthAnswer) -> Status {
+    fn status(&self, answer: Option<ClusterAssessment>) -> Status {
         let terms = self.terms().clone();
         Status {
             is_connected: self.link.report().connected.is_some(),
@@ -250,7 +250,7 @@ impl LocalUserServer {
     /// or running counts as success.
     fn request_backup(&self, caller: &LocalCaller) -> Result<(), Failure> {
         let mut last_started = self.lock_last_user_backup();
-        let status = self.status(HealthAnswer::load(&self.env));
+        let status = self.status(saved::load_assessment(&self.env));
         if status.is_requested {
             return Ok(());
         }
@@ -297,12 +297,17 @@ impl LocalUserServer {
 pub async fn machine_status(env: &Env, link: &ClusterLink) -> Status {
     let answer = inquiry::inquire(env, link).await;
     let is_connected = answer.is_some();
-    let answer = answer.unwrap_or_else(|| HealthAnswer::load(env));
+    let answer = answer.or_else(|| saved::load_assessment(env));
     Status { is_connected, ..saved_status(env, saved::load_terms(env), super::is_scheduled(env), answer) }
 }
 
 /// The part of the status that does not depend on the memory of a running agent.
-fn saved_status(env: &Env, terms: LocalUserPolicy, is_scheduled: bool, mut answer: HealthAnswer) -> Status {
+fn saved_status(
+    env: &Env,
+    terms: LocalUserPolicy,
+    is_scheduled: bool,
+    mut answer: Option<ClusterAssessment>,
+) -> Status {
     let log = RunLog::load(env);
     let all_runs = JobRuns::load_all(env);
     // While `main` is off, the job that has last been complete stands for the machine.
@@ -329,9 +334,8 @@ fn saved_status(env: &Env, terms: LocalUserPolicy, is_scheduled: bool, mut answe
         ..Status::default()
     };
 
-    status =
-        status.with_jobs(&jobs::health_of_jobs(&all_runs, answer.assessment.as_ref(), is_scheduled, env.clock.now()));
-    if let Some(assessment) = &mut answer.assessment {
+    status = status.with_jobs(&jobs::health_of_jobs(&all_runs, answer.as_ref(), is_scheduled, env.clock.now()));
+    if let Some(assessment) = &mut answer {
         // The reports of a recovery and of torn files may not have reached the orchestrators.
         if crate::UnfinishedRecovery::load(env).is_some() {
             assessment.add_unfinished_recovery();
@@ -340,10 +344,12 @@ fn saved_status(env: &Env, terms: LocalUserPolicy, is_scheduled: bool, mut answe
         if is_job_torn || crate::runs::torn_files::totals(env) != Default::default() {
             assessment.add_torn_files();
         }
+        if log.last_check.as_ref().is_some_and(|last| last.run.failed.is_some()) {
+            assessment.add_failed_check(env.clock.now());
+        }
         status.more.set(ClusterAssessment::EXTENSION, &*assessment);
     }
-    let has_check_failed = log.last_check.as_ref().is_some_and(|last| last.run.failed.is_some());
-    LegacyConcern::attach(answer.concern.or(has_check_failed.then_some(LegacyConcern::CheckFailed)), status)
+    status
 }
 
 fn admins_pause(env: &Env, log: &RunLog) -> Option<UnixMillis> {

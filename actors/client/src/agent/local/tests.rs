@@ -60,7 +60,7 @@ async fn each_request_needs_its_own_right() {
         *server.terms() = terms(granted);
         for (request, needed) in [
             (Request::Status, "status"),
-            (Request::Files(FileRequest::Snapshots), "restore"),
+            (Request::Files(FileRequest::KnownSnapshots), "restore"),
             (Request::BackUp, "backup"),
             (Request::Pause { secs: 60 }, "pause"),
             (Request::Resume, "pause"),
@@ -136,7 +136,7 @@ async fn neither_a_user_nor_a_grantee_reads_files_before_the_self_test() {
     *server.terms() = terms("restore");
     machine.files.set_system(System::MacOs);
     for user in ["1000", "1001"] {
-        let answer = Box::pin(server.answer(&mut caller(user), Request::Files(FileRequest::Snapshots))).await;
+        let answer = Box::pin(server.answer(&mut caller(user), Request::Files(FileRequest::KnownSnapshots))).await;
         assert!(answer.is_err_and(|failure| failure.message.contains("self-test")), "{user}");
     }
 }

@@ -17,7 +17,7 @@ use protocol::{
     limits,
     path::PathBuf,
     record::Storage,
-    replicated::{Lease, SnapshotRecord, cluster_version},
+    replicated::{Lease, SnapshotRecord},
     wire,
 };
 use repo::{ReplacementSnapshot, RepoError, RepoErrorKind, SnapshotRewriter};
@@ -100,8 +100,6 @@ impl Client {
             return Ok(RewriteOutcome { committed: 0, is_at_daily_limit: false, plan });
         };
 
-        // Older orchestrators would never let the replacements expire.
-        self.link.require_cluster_version(&*self.env.clock, cluster_version::REWRITES, "a rewrite").await?;
         let _lock = state::try_lock_backups(&self.env, &retry_policy.lock_holder)?
             .ok_or_else(|| lock::busy_error(&self.env))?;
         let allowance = self.snapshots_left_today().await?;

@@ -31,7 +31,7 @@ use super::{
 };
 
 const NO_KEY_MESSAGE: &str = "no backup in this location carries a key for these words. Backups do so only if their machine \
-    has accepted the recovery key, runs a release after 0.4.0, and the cluster has turned that on. Give a machine's \
+    has accepted the recovery key, and the cluster has turned that on. Give a machine's \
     recovery kit instead. Otherwise reading needs the cluster: rebuild it if it is lost, and get a token with \
     `nuthatch token create --recover NAME`";
 const OTHER_KEY_MESSAGE: &str = "the backups in this location were made for another recovery key. Either the location belongs \

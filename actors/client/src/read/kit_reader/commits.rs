@@ -30,7 +30,7 @@ impl KitReader {
     }
 
     /// Adds the former identities from the ring in a commit. The ledger keeps only the first ring of each key
-    /// certificate, which lacks them if the machine separated under a release before 0.4.0.
+    /// certificate, and the rings of some stored ledgers name no former identities.
     pub(super) async fn find_former_identities(&mut self) -> Result<(), RepoError> {
         let identities_in = |reader: &Self, commit: &CommitBody, certificate: &KeyCertificate| {
             let mut openers = std::iter::once(&reader.deposited_rings).chain(&reader.opener);

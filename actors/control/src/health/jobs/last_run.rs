@@ -27,7 +27,7 @@ impl JobFacts<'_> {
         newest: Option<UnixMillis>,
     ) -> Option<UnixMillis> {
         let Some(run) = self.current_failure() else { return newest };
-        // Releases before 0.7.0 do not report since when `main` fails, so the ledger's time stands in.
+        // The ledger's time stands in if the machine has lost its own record of the first failure.
         let since = [self.report.failing_since, self.failing_since].into_iter().flatten().fold(run.at, UnixMillis::min);
         if newest < Some(since) {
             return newest;

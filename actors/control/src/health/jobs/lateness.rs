@@ -9,7 +9,7 @@ use crate::{
     Ledger, RecordSet,
     health::REPORT_INTERVAL,
     ledger::RestorableSummary,
-    policy::{self, JOBS_SINCE, OverdueRule, PolicyLayers, SelectedPolicies},
+    policy::{OverdueRule, PolicyLayers, SelectedPolicies},
     problem::backups::{self, LateSince, LatenessCause},
 };
 
@@ -74,14 +74,11 @@ impl JobFacts<'_> {
         let failed = self.report.backup.and_then(|run| run.failed);
         let is_scheduled = self.report.next_run.is_some();
         let is_silent = |at: &UnixMillis| is_scheduled && at.plus_secs(2 * REPORT_INTERVAL.as_secs()) < machine.now;
-        let is_too_old = machine.report.is_some_and(|report| policy::is_older(Some(&report.agent), &JOBS_SINCE));
 
         if machine.is_locked_out {
             LatenessCause::Idle(machine.idle_reason())
         } else if self.is_running {
             LatenessCause::Running(machine.wait_cause())
-        } else if is_too_old && !self.policy.name.is_main() {
-            LatenessCause::ProgramTooOld
         } else if let Some(at) = machine.reported_at.filter(is_silent) {
             LatenessCause::Silent(at)
         } else if let Some(cause) = self.report.waits {
@@ -102,7 +99,7 @@ impl JobFacts<'_> {
     /// Detects overdue scheduled backups of `main`, which snapshots of other paths would hide from the lateness check.
     fn unscheduled_issue(&self, ledger: &Ledger, overdue: Duration) -> Option<HealthIssue> {
         let machine = self.machine;
-        // Without the series, as from releases before 0.6.0, the later snapshots may well cover the policy's sources.
+        // Without a reported series, the later snapshots may well cover the policy's sources.
         let at = match self.restorable_scheduled {
             _ if self.policy.is_manual() => return None,
             Some(scheduled) => scheduled.newest_backup.unwrap_or(machine.enrolled_at),

@@ -91,7 +91,7 @@ impl MachineFacts<'_> {
             let mut issues = Vec::from_iter(lateness.or_else(|| job.stopped_series_issue(ledger)));
             issues.extend(job.last_run_issues());
             issues.extend(job.torn_files_issue());
-            issues.extend(self.hold_issues((records, ledger), &own_holds, held));
+            issues.extend(self.hold_issues(ledger, &own_holds, held));
 
             summary.has_newer_incomplete |= job.restorable.has_newer_incomplete;
             is_any_on_time |= policy.overdue.is_some() && !is_overdue;
@@ -120,7 +120,7 @@ impl MachineFacts<'_> {
         let mut idle_jobs: BTreeSet<_> = held.held.iter().map(|snapshot| snapshot.job).collect();
         idle_jobs.retain(|id| self.policy.jobs.iter().all(|job| job.name.id() != *id));
         for id in idle_jobs {
-            for issue in self.hold_issues((records, ledger), &held.of_job(id), held) {
+            for issue in self.hold_issues(ledger, &held.of_job(id), held) {
                 by_kind.entry(issue.kind.clone()).or_default().push((None, issue));
             }
         }

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::{HealthGrade, MachineVerdict, Tone};
 use crate::{
     health::table::{describe_kind, new_issue},
-    local_users::LegacyConcern,
     run_outcome::{RunOutcome, is_mostly_unread},
 };
 
@@ -47,7 +46,7 @@ pub fn without_texts(health: Health) -> Health {
 pub struct ClusterAssessment {
     /// The time of the answer, by the machine's clock.
     pub at: UnixMillis,
-    /// The health, without the machine's report. None from an orchestrator that does not give it to a machine.
+    /// The health, without the machine's report.
     pub health: Option<Health>,
     /// The start of the last backup by policy that had been reported.
     pub reported_backup: Option<UnixMillis>,
@@ -72,6 +71,17 @@ impl ClusterAssessment {
     /// Adds that a recent backup has torn files, which the machine knows first.
     pub fn add_torn_files(&mut self) {
         add_issue_once(self.health.get_or_insert_default(), Some(IssueKind::Inconsistent));
+    }
+
+    /// Adds that the last check has failed, unless the answer is recent enough to have the orchestrators' verdict on it.
+    pub fn add_failed_check(&mut self, now: UnixMillis) {
+        if !self.is_recent(now) {
+            add_issue_once(self.health.get_or_insert_default(), Some(IssueKind::CheckFailed));
+        }
+    }
+
+    fn is_recent(&self, now: UnixMillis) -> bool {
+        self.at.0.abs_diff(now.0) <= CURRENT_SECS * 1000
     }
 
     /// Records that the orchestrators refuse the machine's keys, so that every backup fails.
@@ -125,8 +135,6 @@ impl HomeCoverage {
 pub enum AssessmentAge {
     /// They have just given it.
     Current,
-    /// They answer, but their release gives a machine only its holds and its damage.
-    Limited,
     /// They last answered at this time.
     AsOf(UnixMillis),
     /// No answer is known.
@@ -177,24 +185,16 @@ impl LocalVerdict {
         let assessment: Option<ClusterAssessment> =
             status.more.read("status", ClusterAssessment::EXTENSION).ok().flatten();
         let home = status.more.read("status", HomeCoverage::EXTENSION).ok().flatten();
-        let is_current = |at: UnixMillis| status.is_connected && at.0.abs_diff(now.0) <= CURRENT_SECS * 1000;
         let knowledge = match &assessment {
-            None => AssessmentAge::Absent,
-            Some(assessment) if !is_current(assessment.at) => AssessmentAge::AsOf(assessment.at),
-            Some(ClusterAssessment { health: None, .. }) => AssessmentAge::Limited,
-            Some(_) => AssessmentAge::Current,
+            None | Some(ClusterAssessment { health: None, .. }) => AssessmentAge::Absent,
+            Some(assessment) if status.is_connected && assessment.is_recent(now) => AssessmentAge::Current,
+            Some(assessment) => AssessmentAge::AsOf(assessment.at),
         };
 
-        let assessed_health = assessment.as_ref().and_then(|answer| answer.health.clone());
-        let is_assessed = assessed_health.is_some();
-        let mut health = assessed_health.unwrap_or_default();
+        let mut health = assessment.as_ref().and_then(|answer| answer.health.clone()).unwrap_or_default();
         add_later_runs(&mut health, assessment.as_ref(), status, now);
-        // Releases up to 0.4.0 do not give the reason of a hold, which may be ransomware.
-        if !is_assessed && LegacyConcern::of(status) == Some(LegacyConcern::Held) {
-            health.issues.push(critical_issue(IssueKind::Held));
-        }
         if knowledge != AssessmentAge::Current {
-            add_own_findings(&mut health, status, now);
+            add_own_lateness(&mut health, status, now);
         }
         add_issues_of_jobs(&mut health, status);
         let machine = MachineVerdict::of(&health);
@@ -297,13 +297,12 @@ pub fn with_later_runs(mut job: JobHealth, own: &JobHealth, answered_at: UnixMil
     JobHealth { next_run: own.next_run, waits: own.waits, issues: health.issues, ..job }
 }
 
-/// Adds what the machine can find out without the orchestrators.
-fn add_own_findings(health: &mut Health, status: &Status, now: UnixMillis) {
+/// Adds the lateness that the machine can find out without the orchestrators.
+fn add_own_lateness(health: &mut Health, status: &Status, now: UnixMillis) {
     let late_from = health.newest.zip(health.overdue_secs).map(|(newest, limit)| newest.plus_secs(limit));
     // The agent's limit is from the newest policy, but a machine without an agent has none.
     let is_late = status.late_from.or(late_from).is_some_and(|from| from < now);
     add_issue_once(health, is_late.then_some(IssueKind::Late));
-    add_issue_once(health, LegacyConcern::of(status).map(LegacyConcern::kind));
 }
 
 fn issue_of_run(run: Run) -> Option<IssueKind> {

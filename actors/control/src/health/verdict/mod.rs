@@ -1,7 +1,6 @@
 //! The verdict on one machine. Commands, pages, the report, metrics and notifications only render it.
 //!
-//! Invariant: it follows from a `Health` alone, which orchestrators of earlier releases send too. `local` derives that
-//! `Health` on the machine itself.
+//! Invariant: it follows from a `Health` alone. `local` derives that `Health` on the machine itself.
 
 mod local;
 #[cfg(test)]
@@ -31,7 +30,7 @@ pub enum HealthGrade {
     Warning,
     /// It has no complete snapshot yet.
     New,
-    /// The orchestrator is too old to judge health.
+    /// The orchestrator has not judged its health.
     Unknown,
     /// It has a complete snapshot, and nothing needs attention.
     Good,
@@ -81,7 +80,7 @@ pub enum LastGoodBackup {
     Never,
     /// It is the newest complete and undamaged snapshot.
     Newest(UnixMillis),
-    /// Later snapshots lack much of its data. Older orchestrators do not give its time.
+    /// Later snapshots lack much of its data. Its time may be unknown.
     BeforeChange(Option<UnixMillis>),
     /// Later snapshots were made while runs failed. There may be no earlier one.
     BeforeFailures(Option<UnixMillis>),

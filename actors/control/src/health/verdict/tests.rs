@@ -8,7 +8,6 @@ use protocol::{
 };
 
 use super::*;
-use crate::local_users::LegacyConcern;
 
 const BACKED_UP: UnixMillis = UnixMillis(1_799_999_000_000);
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
@@ -23,7 +22,7 @@ fn good() -> Health {
     health(IssueKind::Missed, Info)
 }
 
-/// The status of an agent of 0.4.0 after a complete backup.
+/// The status of an agent after a complete backup, before any answer of the orchestrators.
 fn unassessed() -> Status {
     let backup = Some(Run { at: BACKED_UP, files: 3, ..Run::default() });
     Status { is_connected: true, last_complete: Some(BACKED_UP), backup, ..Status::default() }
@@ -144,19 +143,20 @@ fn machine_whose_keys_are_refused_is_not_protected() {
 }
 
 #[test]
-fn older_agents_and_orchestrators_still_warn_but_do_not_confirm() {
-    let mut of_old_orchestrator = unassessed();
-    of_old_orchestrator.more.set(ClusterAssessment::EXTENSION, &ClusterAssessment::new(NOW, None));
-    for status in [unassessed(), of_old_orchestrator] {
-        assert_eq!(LocalVerdict::of(&status, NOW).headline, LocalHeadline::Unconfirmed);
-        for concern in [LegacyConcern::Held, LegacyConcern::Damaged, LegacyConcern::CheckFailed] {
-            let status = LegacyConcern::attach(Some(concern), status.clone());
-            let verdict = LocalVerdict::of(&status, NOW).machine;
-            assert_eq!(verdict.issues, [concern.kind()]);
-            assert_eq!(verdict.last_good.time().is_none(), concern == LegacyConcern::Held);
-            assert_eq!(verdict.is_protected, concern == LegacyConcern::CheckFailed);
-        }
+fn a_failed_check_is_shown_while_the_orchestrators_cannot_judge_it() {
+    for (age_secs, is_shown) in [(0, false), (3600, true)] {
+        let now = NOW.plus_secs(age_secs);
+        let mut assessment = ClusterAssessment::new(NOW, Some(good()));
+        assessment.add_failed_check(now);
+        let mut status = unassessed();
+        status.more.set(ClusterAssessment::EXTENSION, &assessment);
+        assert_eq!(LocalVerdict::of(&status, now).machine.issues.contains(&IssueKind::CheckFailed), is_shown);
     }
+}
+
+#[test]
+fn a_status_without_an_answer_is_not_confirmed() {
+    assert_eq!(LocalVerdict::of(&unassessed(), NOW).headline, LocalHeadline::Unconfirmed);
     assert_eq!(LocalVerdict::of(&Status::default(), NOW).headline, LocalHeadline::NotYet);
 }
 

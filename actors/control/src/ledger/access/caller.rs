@@ -7,7 +7,7 @@ use protocol::{
     codec::{self, blob::Blob},
     failure::Failure,
     ids::PublicKey,
-    replicated::{Command, cluster_version},
+    replicated::Command,
 };
 
 use crate::ledger::{Ledger, decode_failure};
@@ -19,7 +19,7 @@ impl Ledger {
     /// Binds a command to the key certificate of the client with this TLS key. First keys need no wrapper.
     pub fn with_key_certificate(&self, key: &PublicKey, command: Command) -> Result<Command, Failure> {
         let certificate_number = self.client_by_key(key).ok_or_else(keys_replaced_failure)?.certificate_number;
-        Ok(if certificate_number == FIRST_CERTIFICATE || self.cluster_version() < cluster_version::FLEET {
+        Ok(if certificate_number == FIRST_CERTIFICATE || !self.rules().checks_key_certificates {
             command
         } else {
             Command::UseKeyCertificate { certificate_number, command: Blob(codec::encode(&command)) }
@@ -47,7 +47,7 @@ impl Ledger {
     pub(in crate::ledger) fn check_has_first_keys(&self, command: &Command) -> Result<(), Failure> {
         let enrollment = command.caller().and_then(|client| self.enrollment(&client));
         let has_later_keys = enrollment.is_some_and(|enrollment| enrollment.certificate_number != FIRST_CERTIFICATE);
-        if has_later_keys && self.cluster_version() >= cluster_version::FLEET {
+        if has_later_keys && self.rules().checks_key_certificates {
             return Err(keys_replaced_failure());
         }
         Ok(())

@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use crate::ledger::replay_rules::ReplayRules;
 use protocol::{
     crypto::{
         encryption::EncryptedBox,
@@ -23,7 +24,6 @@ use protocol::{
     replicated::{
         Custody, Deposition, Enrollment, KitProof, Ownership, Succession, Tenure,
         audit::{AccessChange, Act},
-        cluster_version,
     },
 };
 
@@ -59,23 +59,21 @@ fn check_signed_by_kit(
     signed: &Signed,
     key_certificate: &KeyCertificate,
     enrollment: &Enrollment,
-    version: u8,
+    rules: ReplayRules,
 ) -> Result<(), Failure> {
     if signed.author != enrollment.kit.signing {
         return Err(Failure::denied("the key replacement is not signed by this client's current recovery kit"));
     }
-    if version >= cluster_version::FLEET && !key_certificate.follows(&enrollment.kit) {
-        return Err(Failure::denied(
-            "the current recovery kit has not certified the new one: upgrade nuthatch on this machine",
-        ));
+    if rules.checks_key_certificates && !key_certificate.follows(&enrollment.kit) {
+        return Err(Failure::denied("the current recovery kit has not certified the new one"));
     }
     Ok(())
 }
 
 /// Whether a deposited box repeats a stored one. Another algorithm makes it new, because admins must see that a client
 /// has started or stopped using the hybrid key.
-fn is_repeated_box(stored: &EncryptedBox, deposited: &EncryptedBox, version: u8) -> bool {
-    stored.to == deposited.to && (version < cluster_version::HYBRID_BOXES || stored.algorithm == deposited.algorithm)
+fn is_repeated_box(stored: &EncryptedBox, deposited: &EncryptedBox, rules: ReplayRules) -> bool {
+    stored.to == deposited.to && (!rules.keeps_hybrid_boxes || stored.algorithm == deposited.algorithm)
 }
 
 fn check_statement_len(what: &str, signed: &Signed) -> Result<(), Failure> {
@@ -107,8 +105,8 @@ impl Ledger {
     /// Stores a client's key ring and custody state.
     pub(in crate::ledger) fn deposit_key_ring(&mut self, signed: &Signed) -> Result<(), Failure> {
         let Some(Deposition { client, ring, custody, .. }) = self.check_deposition(signed)? else { return Ok(()) };
-        let version = self.cluster_version();
-        if version >= cluster_version::ACCESS_AUDIT {
+        let rules = self.rules();
+        if rules.audits_access {
             self.record_escrow_change(client, custody, signed)?;
         }
         let client_state = self.enrolled_client_mut(&client)?;
@@ -119,7 +117,7 @@ impl Ledger {
         let kept = &mut client_state.current_tenure_mut().ring;
         let boxes = &mut kept.get_or_insert(WrappedRing { key_certificate, ring, escrow: Vec::new() }).escrow;
         for sealed in escrow {
-            if !boxes.iter().any(|existing| is_repeated_box(existing, &sealed, version)) {
+            if !boxes.iter().any(|existing| is_repeated_box(existing, &sealed, rules)) {
                 boxes.push(sealed);
             }
         }
@@ -178,9 +176,9 @@ impl Ledger {
         }
 
         let is_same = |stored: Custody| stored == Custody { kit_kept: custody.kit_kept || stored.kit_kept, ..*custody };
-        let version = self.cluster_version();
+        let rules = self.rules();
         let has_boxes = |stored_ring: &WrappedRing| {
-            ring.escrow.iter().all(|new| stored_ring.escrow.iter().any(|old| is_repeated_box(old, new, version)))
+            ring.escrow.iter().all(|new| stored_ring.escrow.iter().any(|old| is_repeated_box(old, new, rules)))
         };
         let is_known = self.custody(client).is_some_and(is_same) && self.key_ring(client).is_some_and(has_boxes);
         Ok((!is_known).then_some(deposition))
@@ -217,7 +215,7 @@ impl Ledger {
 
         match approval {
             Some(terms) => self.check_approval(terms, &signed.author, enrollment, &certificate)?,
-            None => check_signed_by_kit(signed, &certificate, enrollment, self.cluster_version())?,
+            None => check_signed_by_kit(signed, &certificate, enrollment, self.rules())?,
         }
 
         if certificate.number != enrollment.certificate_number + 1 {
@@ -250,7 +248,7 @@ impl Ledger {
             return Ok(enrollment.clone());
         }
 
-        let recovered = (self.cluster_version() >= cluster_version::RETENTION).then(|| self.cluster_time());
+        let recovered = self.rules().has_retention.then(|| self.cluster_time());
         let client_state = self.enrolled_client_mut(&client)?;
         client_state.expiry_guards.recovered_at = recovered;
         let new_kit = certificate.kit != client_state.current_tenure_mut().kit;

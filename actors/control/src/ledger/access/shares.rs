@@ -9,7 +9,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, PublicKey},
     limits,
-    replicated::{Offer, Share, audit::AccessChange, cluster_version},
+    replicated::{Offer, Share, audit::AccessChange},
     time::UnixMillis,
     wire,
 };
@@ -48,9 +48,8 @@ impl Ledger {
         let Offer { client, number, guest, share, more } =
             signed.verify_and_decode(WHAT, sign::OFFER).map_err(decode_failure)?;
         more.check_critical(WHAT, &[]).map_err(decode_failure)?;
-        let is_ended_by_admin = share.is_none()
-            && self.cluster_version() >= cluster_version::ACCESS_AUDIT
-            && self.admin_name(&signed.author).is_some();
+        let is_ended_by_admin =
+            share.is_none() && self.rules().audits_access && self.admin_name(&signed.author).is_some();
         if !is_ended_by_admin {
             self.check_signed_by_client(&client, signed)?;
         }
@@ -89,7 +88,7 @@ impl Ledger {
             )));
         }
 
-        if self.cluster_version() >= cluster_version::RETENTION {
+        if self.rules().has_retention {
             let shared = &mut self.enrolled_client_mut(&client)?.expiry_guards.shared_snapshots;
             shared.remove(&guest);
             if let Ok(Some(snapshot)) = more.read(WHAT, Offer::SNAPSHOT) {

@@ -14,10 +14,10 @@ mod dispositions;
 use protocol::{
     format::kit::KeyCertificate,
     ids::{ClientId, Hash, PublicKey},
-    replicated::{Enrollment, Findings, SnapshotRecord, Tenure, cluster_version},
+    replicated::{Enrollment, Findings, SnapshotRecord, Tenure},
 };
 
-use super::{ClientState, Ledger};
+use super::{ClientState, Ledger, replay_rules::ReplayRules};
 
 /// Whether a record differs from its earlier state only by a corrected time, the findings of its measurement, and a new
 /// link to its original. `disposition_contradiction` checks that the link is signed.
@@ -69,7 +69,7 @@ impl Ledger {
     fn client_contradiction(&self, earlier: &Self, id: &ClientId, was: &ClientState) -> Option<&'static str> {
         let Some(now) = self.clients.get(id) else { return Some("is missing") };
         let is_approved = |certificate: &KeyCertificate| self.has_approval_for(earlier, certificate);
-        now.contradiction(was, earlier.cluster_version(), &is_approved)
+        now.contradiction(was, earlier.rules(), &is_approved)
             .or_else(|| self.disposition_contradiction(earlier, now, was))
     }
 
@@ -86,8 +86,13 @@ type IsApproved<'a> = &'a dyn Fn(&KeyCertificate) -> bool;
 
 impl ClientState {
     /// The reason, if any, why this client's enrollment, snapshots or keys cannot have come from its earlier state
-    /// `earlier_state`. `version` is the cluster version of that state.
-    fn contradiction(&self, earlier_state: &Self, version: u8, is_approved: IsApproved<'_>) -> Option<&'static str> {
+    /// `earlier_state`. `rules` are those of that state.
+    fn contradiction(
+        &self,
+        earlier_state: &Self,
+        rules: ReplayRules,
+        is_approved: IsApproved<'_>,
+    ) -> Option<&'static str> {
         let now = &self.enrollment;
         let then = &earlier_state.enrollment;
         let fixed_fields = |enrollment: &Enrollment| {
@@ -109,7 +114,7 @@ impl ClientState {
             Some("has a floor that no dropped records explain")
         } else if !self.keeps_key_history_of(earlier_state) {
             Some("has different key rings")
-        } else if version >= cluster_version::FLEET && !self.are_new_keys_certified(earlier_state, is_approved) {
+        } else if rules.checks_key_certificates && !self.are_new_keys_certified(earlier_state, is_approved) {
             Some("has keys that neither its recovery kit nor a recovery token has signed")
         } else {
             None

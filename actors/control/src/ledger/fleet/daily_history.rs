@@ -1,4 +1,4 @@
-//! Daily history for the fleet overview: the days with good and failed backups, and the space used. Cluster version 6.
+//! Daily history for the fleet overview: the days with good and failed backups, and the space used.
 //!
 //! Good days follow from the snapshots. Failed days and used space are kept here, and are in no backup of the ledger.
 //! Days are UTC days.
@@ -7,7 +7,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use protocol::{
     ids::{ClientId, DomainId, RepositoryId, SeriesId},
-    replicated::cluster_version,
     time::UnixMillis,
     wire::{Activity, UsageSample},
 };
@@ -72,7 +71,7 @@ impl Ledger {
 
     /// Records the space that a domain uses now as today's figure.
     pub(in crate::ledger) fn sample_usage(&mut self, repository: RepositoryId, domain: DomainId) {
-        if self.cluster_version() < cluster_version::HISTORY {
+        if !self.rules().keeps_daily_history {
             return;
         }
         let Some(dedup) = self.dedup_state(&repository, &domain) else { return };

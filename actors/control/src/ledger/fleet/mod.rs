@@ -1,4 +1,4 @@
-//! Fleet management state in the ledger: policy revisions, client reports, orders and alerts. Cluster version 4.
+//! Fleet management state in the ledger: policy revisions, client reports, orders and alerts.
 //!
 //! `runs`, `results` and `daily_history` keep what outlasts a client's latest report, and `reports` serves the report
 //! about a period.
@@ -19,7 +19,7 @@ use protocol::{
     ids::{ClientId, Hash, OrderId, PublicKey, SnapshotId},
     limits,
     record::{Order, Payload, Record, Selector, SignedRecord, Task, Version},
-    replicated::{Alert, AlertChange, ClientReport, Condition, JobReport, SnapshotRecord, cluster_version},
+    replicated::{Alert, AlertChange, ClientReport, Condition, JobReport, SnapshotRecord},
     time::UnixMillis,
     wire::Amendment,
 };
@@ -44,7 +44,7 @@ pub(super) struct LedgerFleetState {
     pub orders: BTreeMap<OrderId, Arc<StoredOrder>>,
     /// Keyed by `Condition::key`.
     pub alerts: BTreeMap<Hash, Arc<Alert>>,
-    /// The end of the week whose report each target has received, by the id of the target's record. Cluster version 9.
+    /// The end of the week whose report each target has received, by the id of the target's record.
     pub reports_sent: BTreeMap<Hash, UnixMillis>,
 }
 
@@ -134,10 +134,9 @@ impl Ledger {
         let failing_since = previous.and_then(|previous| previous.failing_since).unwrap_or(at);
         let failing = has_main_failed.then_some(failing_since);
 
-        let has_job_failed =
-            self.cluster_version() >= cluster_version::JOBS && self.has_new_job_failure(client, report);
+        let has_job_failed = self.rules().has_jobs && self.has_new_job_failure(client, report);
         let has_new_failure = (is_new_backup && has_main_failed) || has_job_failed;
-        if has_new_failure && self.cluster_version() >= cluster_version::HISTORY {
+        if has_new_failure && self.rules().keeps_daily_history {
             let today = self.cluster_clock.wall_time().day();
             self.enrolled_client_mut(client)?.failed_days.record_failure(today);
         }
@@ -161,8 +160,7 @@ impl Ledger {
 
     /// The newest complete snapshot of a client that is neither an import nor of a named job.
     pub fn newest_of_main(&self, client: &ClientId) -> Option<&SnapshotRecord> {
-        // Older programs in the same cluster do not know the mark of a job, and must reach the same state.
-        let has_jobs = self.cluster_version() >= cluster_version::JOBS;
+        let has_jobs = self.rules().has_jobs;
         let is_of_main = |snapshot: &&SnapshotRecord| {
             let is_of_job = has_jobs && snapshot.commit.series.job().is_some();
             is_complete_backup(snapshot) && !is_of_job
@@ -229,7 +227,7 @@ impl Ledger {
         }
         // Such an order would never count towards its author's limit, and many could push everything out of the audit
         // trail.
-        if order.expires < order.given && self.cluster_version() >= cluster_version::RUNS {
+        if order.expires < order.given && self.rules().audits_pauses {
             return Err(Failure::invalid("this order has expired before it was given"));
         }
         Ok(())
@@ -238,8 +236,8 @@ impl Ledger {
     /// Drops the orders that expired long ago, or all expired ones if the table is full.
     fn drop_old_orders(&mut self) {
         let now = self.cluster_clock.wall_time();
-        // A pause withholds alerts while it lasts. Older programs drop it sooner, and replicas must agree.
-        let keeps_pauses = self.cluster_version() >= cluster_version::SEPARATE_JOBS;
+        // A pause withholds alerts while it lasts.
+        let keeps_pauses = self.rules().keeps_pauses;
         let end = |order: &Order| if keeps_pauses { order_end(order) } else { order.expires };
         let orders = &mut self.fleet.orders;
         let shown_secs = if orders.len() < limits::ORDERS_MAX { ORDER_SHOWN_SECS } else { 0 };
@@ -264,23 +262,21 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether an order enters the audit trail. Programs below cluster version 10 enter no pause, and replicas must
-    /// agree.
+    /// Whether an order enters the audit trail.
     fn is_order_audited(&self, task: Task) -> bool {
         match task {
             Task::Restore => true,
-            Task::Pause(_) | Task::Resume => self.cluster_version() >= cluster_version::RUNS,
+            Task::Pause(_) | Task::Resume => self.rules().audits_pauses,
             Task::BackUp | Task::Verify(_) | Task::TestRestore | Task::Diagnose => false,
         }
     }
 
-    /// Whether an order of `len` bytes is well-formed. Programs below cluster version 6 cannot read a restore order, so
-    /// until then it is refused in the same way as they refuse it.
+    /// Whether an order of `len` bytes is well-formed.
     fn is_valid_order(&self, order: &Order, len: usize) -> bool {
         if order.task != Task::Restore {
             return len <= ORDER_BYTES_MAX;
         }
-        self.cluster_version() >= cluster_version::HISTORY
+        self.rules().has_restore_orders
             && matches!(order.to, Selector::Client(_))
             && order.restore_source().is_some()
             && len <= ORDER_BYTES_MAX + RESTORE_PATH_BYTES_MAX

@@ -1,6 +1,6 @@
 //! The ledger's part in reports: the snapshots of a period, and the targets that have the weekly report.
 //!
-//! Deliveries are recorded from cluster version 9 on. Like those of alerts, they are in no backup of the ledger.
+//! Like the deliveries of alerts, they are in no backup of the ledger.
 
 use protocol::{
     ids::{ClientId, Hash},

@@ -1,4 +1,4 @@
-//! The lasting results of a client's checks and orders. Cluster version 9.
+//! The lasting results of a client's checks and orders.
 //!
 //! A report holds only a client's recent results, and a replaced machine starts without any.
 //!
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use protocol::{
     ids::{ClientId, OrderId},
-    replicated::{ClientReport, OrderAnswer, PassedCheck, Run, cluster_version},
+    replicated::{ClientReport, OrderAnswer, PassedCheck, Run},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -28,14 +28,14 @@ pub(in crate::ledger) struct ClientResults {
 impl Ledger {
     /// Keeps the results in a report. It must be called before the report replaces the previous one.
     pub(super) fn store_results(&mut self, client: &ClientId, report: &ClientReport) {
-        if self.cluster_version() < cluster_version::RECOVERY {
+        if !self.rules().keeps_results {
             return;
         }
         let Some(client_state) = self.clients.get(client) else { return };
         let previous = client_state.last_report.as_ref().map(|reported| &reported.report);
         let mut results = client_state.results.clone();
 
-        // The previous report may be from before this cluster version.
+        // The previous report may be from before the ledger kept results.
         results.passed_checks = self.passed_checks(client);
         let checks = report.passed_checks();
         let is_new = previous.is_none_or(|previous| previous.passed_checks() != checks);

@@ -1,4 +1,4 @@
-//! The history of each client's backups, in codes and counts. Cluster version 10.
+//! The history of each client's backups, in codes and counts.
 //!
 //! Invariant: a report can repeat a run any number of times, and the history has it once. Like the failed days, the
 //! history is in no backup of the ledger.
@@ -6,7 +6,7 @@
 use protocol::{
     ids::ClientId,
     limits,
-    replicated::{ClientReport, RunRecord, cluster_version},
+    replicated::{ClientReport, RunRecord},
     time::UnixMillis,
     wire::ListedRun,
 };
@@ -71,7 +71,7 @@ impl StoredRuns {
 impl Ledger {
     /// Keeps the runs in a report. It must be called before the report replaces the previous one.
     pub(super) fn store_runs(&mut self, client: &ClientId, report: &ClientReport) {
-        if self.cluster_version() < cluster_version::RUNS {
+        if !self.rules().keeps_runs {
             return;
         }
         let mut records = report.runs.clone();

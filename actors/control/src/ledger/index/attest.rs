@@ -15,7 +15,7 @@ use protocol::{
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
     limits,
     names::ObjectPrefix,
-    replicated::{Attest, ClientAttest, IncompleteSnapshot, SnapshotRecord, Suspect, cluster_version},
+    replicated::{Attest, ClientAttest, IncompleteSnapshot, SnapshotRecord, Suspect},
 };
 use serde::{Deserialize, Serialize};
 
@@ -115,7 +115,7 @@ fn ids_of(incomplete: &[IncompleteSnapshot]) -> BTreeSet<SnapshotId> {
 impl Ledger {
     /// Stores a client's keeper key.
     pub(in crate::ledger) fn store_keeper_key(&mut self, client: &ClientId, keeper: &KeeperKey) -> Result<(), Failure> {
-        let can_replace_keys = self.cluster_version() >= cluster_version::KEYS_CHANGE;
+        let can_replace_keys = self.rules().replaces_keys;
         let client_state = self.enrolled_client_mut(client)?;
         // One per key certificate, so that a thief cannot use up the slots that a replacement machine needs.
         let keepers_max =

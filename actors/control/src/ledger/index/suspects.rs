@@ -10,7 +10,7 @@ use protocol::{
     ids::{ClientId, DomainId, LeaseId, RepositoryId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{Suspect, cluster_version},
+    replicated::Suspect,
 };
 
 use super::suspect_set::SuspectEntry;
@@ -111,7 +111,7 @@ impl Ledger {
         domain: &DomainId,
         objects: &[ObjectKey],
     ) {
-        let renews_requests = self.cluster_version() >= cluster_version::RETURNED_PACKS;
+        let renews_requests = self.rules().reindexes_returned_packs;
         let Some(dedup) = self.dedup_states.get_mut(&(*repository, *domain)) else { return };
         let reindexes_packs = renews_requests && dedup.pruning.has_ever_run();
         for key in objects {
@@ -148,7 +148,7 @@ impl Ledger {
     /// Notes that the index of a pruned domain may lack the suspect packs, because a reindex skips those that it cannot
     /// read. Only these packs cause another reindex when they return, since that reads every pack of the domain.
     fn mark_packs_unindexed(&mut self, repository: &RepositoryId, domain: &DomainId) {
-        if self.cluster_version() < cluster_version::RETURNED_PACKS {
+        if !self.rules().reindexes_returned_packs {
             return;
         }
         let Some(dedup) = self.dedup_states.get_mut(&(*repository, *domain)) else { return };

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub enum PartKey {
     /// The cluster id, incarnation, applied index, current keyset and rebuild progress.
     Core,
-    /// State added after cluster version 1. Absent at that version.
+    /// The cluster version and the last ledger backup. A new ledger lacks it.
     Versioned,
     /// The cluster time.
     Time,
@@ -23,23 +23,23 @@ pub enum PartKey {
     Client(ClientId, ClientPart),
     /// A part of a domain's deduplication state in a repository.
     Dedup(RepositoryId, DomainId, DedupPart),
-    /// The number of changes that need a prompt ledger backup. Cluster version 3.
+    /// The number of changes that need a prompt ledger backup.
     UrgentChanges,
-    /// The newest generation of a domain. Cluster version 3.
+    /// The newest generation of a domain.
     Rotation(DomainId),
-    /// A change of the policies. Cluster version 4.
+    /// A change of the policies.
     Amendment(u64),
-    /// An order. Cluster version 4.
+    /// An order.
     Order(OrderId),
-    /// An alert. Cluster version 4.
+    /// An alert.
     Alert(Hash),
-    /// The instructions about pruning a storage. Cluster version 5.
+    /// The instructions about pruning a storage.
     PruneInstructions(RepositoryId),
-    /// The space that a domain has used in a repository over time. Cluster version 6.
+    /// The space that a domain has used in a repository over time.
     UsageDays(RepositoryId, DomainId),
-    /// The state of a location of a storage. Cluster version 8.
+    /// The state of a location of a storage.
     Location(RepositoryId, Slot),
-    /// The weekly report that an alert target has received last. Cluster version 9.
+    /// The weekly report that an alert target has received last.
     ReportSent(Hash),
 }
 
@@ -54,39 +54,39 @@ pub enum ClientPart {
     Snapshots(RepositoryId, u64),
     /// Its keeper keys and attestation results.
     Attestation,
-    /// Its keys under the key certificate with this number. Cluster version 3.
+    /// Its keys under the key certificate with this number.
     Tenure(u64),
-    /// The parties that can decrypt its backups. Cluster version 3.
+    /// The parties that can decrypt its backups.
     Custody,
-    /// Its shares. Cluster version 3.
+    /// Its shares.
     Shares,
-    /// Its last run report. Cluster version 4.
+    /// Its last run report.
     LastReport,
-    /// Dispositions of its snapshots in a repository, grouped by `sequence / DISPOSITIONS_PER_PART`. Cluster version 5.
+    /// Dispositions of its snapshots in a repository, grouped by `sequence / DISPOSITIONS_PER_PART`.
     Dispositions(RepositoryId, u64),
-    /// The statement about its snapshots that has this number. Cluster version 5.
+    /// The statement about its snapshots that has this number.
     Statement(u64),
-    /// Facts that keep its snapshots from expiring. Cluster version 5.
+    /// Facts that keep its snapshots from expiring.
     ExpiryGuards,
-    /// Its measured usage in a repository. Cluster version 5.
+    /// Its measured usage in a repository.
     Usage(RepositoryId),
-    /// The recent days on which its backups failed. Cluster version 6.
+    /// The recent days on which its backups failed.
     FailedDays,
-    /// Extents of its snapshots in a repository, grouped by `sequence / EXTENTS_PER_PART`. Cluster version 7.
+    /// Extents of its snapshots in a repository, grouped by `sequence / EXTENTS_PER_PART`.
     Extents(RepositoryId, u64),
-    /// The terms of the recovery token that introduced the key certificate with this number. Cluster version 9.
+    /// The terms of the recovery token that introduced the key certificate with this number.
     Approval(u64),
-    /// The readers that its recovery kit or recovery tokens have admitted. Cluster version 9.
+    /// The readers that its recovery kit or recovery tokens have admitted.
     Readers,
-    /// Its passed checks, and its answers to orders. Cluster version 9.
+    /// Its passed checks, and its answers to orders.
     Results,
-    /// Comparisons of its snapshots in a repository, grouped as the extents are. Cluster version 9.
+    /// Comparisons of its snapshots in a repository, grouped as the extents are.
     Comparisons(RepositoryId, u64),
-    /// The floor of its chain in a repository. Cluster version 9.
+    /// The floor of its chain in a repository.
     Floor(RepositoryId),
-    /// The summary of one of its series in a repository. Cluster version 9.
+    /// The summary of one of its series in a repository.
     Summary(RepositoryId, SeriesId),
-    /// The history of its backups. Cluster version 10.
+    /// The history of its backups.
     Runs,
 }
 
@@ -104,20 +104,20 @@ pub enum DedupPart {
     Suspect(u8),
     /// Leases whose packs are to be indexed again.
     LeasesToReindex(u8),
-    /// The state of pruning. Cluster version 5.
+    /// The state of pruning.
     Pruning,
-    /// Packs of the open batch. Cluster version 5.
+    /// Packs of the open batch.
     Retired(u8),
-    /// Packs that were taken out of the open batch. Cluster version 5.
+    /// Packs that were taken out of the open batch.
     Spared(u8),
-    /// Packs of the last condemned batch. Cluster version 5.
+    /// Packs of the last condemned batch.
     Condemned(u8),
-    /// Segments that were in use at the fence. Cluster version 5.
+    /// Segments that were in use at the fence.
     InUse(u8),
-    /// Replaced segments that still serve for reading. Cluster version 5.
+    /// Replaced segments that still serve for reading.
     Replaced(u8),
-    /// Leases whose commit objects are not snapshots. Cluster version 5.
+    /// Leases whose commit objects are not snapshots.
     Ignored,
-    /// The measured usage. Cluster version 5.
+    /// The measured usage.
     Usage,
 }

@@ -18,7 +18,7 @@ use protocol::{
     codec,
     ids::{ClientId, DomainId, RepositoryId},
     names::ObjectName,
-    replicated::{audit::AuditEntry, cluster_version},
+    replicated::audit::AuditEntry,
 };
 use serde::Serialize;
 
@@ -103,7 +103,7 @@ impl Ledger {
         let core = codec::encode(&(self.cluster, self.incarnation, self.applied_index, &self.keyset, &self.rebuild));
         let mut parts =
             EncodedParts::from([(PartKey::Core, core), (PartKey::Time, codec::encode(&self.cluster_clock))]);
-        if self.cluster_version() > cluster_version::FIRST {
+        if self.rules().tracks_ledger_backups {
             parts.insert(PartKey::Versioned, codec::encode(&self.versioned));
         }
         let audit =
@@ -112,7 +112,7 @@ impl Ledger {
         parts
     }
 
-    /// The cluster-wide parts about key changes. Cluster version 3.
+    /// The cluster-wide parts about key changes.
     fn key_parts(&self) -> EncodedParts {
         let mut parts = EncodedParts::new();
         if self.urgent_changes > 0 {
@@ -171,7 +171,7 @@ impl ClientState {
             add(ClientPart::Statement(*number), codec::encode(statement));
         }
 
-        // Empty state has no part, so that programs of an earlier cluster version can read the ledger.
+        // Empty state has no part, so that the ledger of an old log keeps its bytes.
         if !attestation.is_empty() {
             add(ClientPart::Attestation, codec::encode(attestation));
         }

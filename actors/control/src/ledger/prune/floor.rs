@@ -1,4 +1,4 @@
-//! Dropping the records of old purged snapshots, so that the ledger does not grow with every backup. Cluster version 9.
+//! Dropping the records of old purged snapshots, so that the ledger does not grow with every backup.
 //!
 //! Invariant: dropping a record changes no list of kept snapshots, ends no hold, and hides no commit that the ledger
 //! has lost (I23). A chain's floor covers all of its dropped records, lies below its newest one, and never falls. This

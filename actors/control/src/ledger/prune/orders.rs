@@ -1,4 +1,4 @@
-//! Admins' instructions about pruning, and the task that follows from them for the leader. Cluster version 5.
+//! Admins' instructions about pruning, and the task that follows from them for the leader.
 //!
 //! A batch is a set of packs on their way to deletion. Its fence is the log position from which new leases no longer
 //! see them in the index.

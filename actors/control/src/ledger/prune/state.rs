@@ -1,4 +1,4 @@
-//! The state of pruning in one repository and domain, and the steps that change it. Cluster version 5.
+//! The state of pruning in one repository and domain, and the steps that change it.
 //!
 //! A batch is a set of packs on their way to deletion. Retired packs are being removed from the index, fenced ones are
 //! hidden from new leases, and condemned ones may be deleted.

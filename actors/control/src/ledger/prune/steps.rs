@@ -1,4 +1,4 @@
-//! Applies the commands of a prune run to a domain's `state`. Cluster version 5.
+//! Applies the commands of a prune run to a domain's `state`.
 //!
 //! Invariant: only the run that began last takes steps, and it removes nothing unless an admin has ordered a prune.
 
@@ -9,7 +9,7 @@ use protocol::{
     ids::{ClientId, DomainId, LeaseId, RepositoryId},
     limits,
     names::ObjectName,
-    replicated::{PruneProgress, PruneStep, cluster_version},
+    replicated::{PruneProgress, PruneStep},
 };
 
 use super::state::truncated_text;
@@ -42,11 +42,7 @@ impl Ledger {
 
     /// The number of packs that one batch can hold.
     pub fn prune_batch_max(&self) -> usize {
-        if self.cluster_version() >= cluster_version::FLOORS {
-            limits::PRUNE_BATCH_LARGE_MAX
-        } else {
-            limits::PRUNE_BATCH_MAX
-        }
+        if self.rules().has_large_prune_batches { limits::PRUNE_BATCH_LARGE_MAX } else { limits::PRUNE_BATCH_MAX }
     }
 
     /// Takes one step of a run.

@@ -19,7 +19,6 @@ use protocol::{
     replicated::{
         Disposition, DispositionStatement, Forgotten, ForgottenBy,
         audit::Act,
-        cluster_version,
         ledger::{self, Charter, EMPTY_DIGEST, Item},
     },
     time::UnixMillis,
@@ -241,7 +240,7 @@ impl Ledger {
         let is_paused = pause_ends.is_some_and(|end| now < end) || !self.active_clones(client).is_empty();
         let is_unfinished = self.last_report(client).is_some_and(|last| last.report.unfinished_recovery().is_some());
         let is_shared = !self.shared_snapshots(client, now).is_empty();
-        self.cluster_version() >= cluster_version::JOBS && (is_paused || is_unfinished || is_shared)
+        self.rules().exports_paused_retention && (is_paused || is_unfinished || is_shared)
     }
 
     /// Exports the ledger for a rebuild. Omits tokens and shares, which become void, and exports open leases as closed.

@@ -7,7 +7,7 @@ use protocol::{
     format::commit::CommitFacts,
     ids::{ClientId, SnapshotId},
     limits,
-    replicated::{SnapshotRecord, cluster_version},
+    replicated::SnapshotRecord,
     time::UnixMillis,
 };
 
@@ -70,7 +70,7 @@ impl Ledger {
         };
         chain.snapshots.insert(commit.sequence, snapshot.with_imported(original));
 
-        let tracks_usage = self.cluster_version() >= cluster_version::RETENTION;
+        let tracks_usage = self.rules().has_retention;
         let dedup = self.dedup_states.entry((repository, domain)).or_default();
         dedup.queue_segments(client, &commit.segments);
         if tracks_usage {

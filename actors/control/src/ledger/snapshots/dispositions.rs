@@ -1,4 +1,4 @@
-//! Dispositions of snapshots: forgetting, undeleting, pinning, expiry and purging. Level 5.
+//! Dispositions of snapshots: forgetting, undeleting, pinning, expiry and purging.
 //!
 //! Invariant: a forgotten snapshot is hidden from lists, health, attestation and the choice of a parent, and its data
 //! is kept until it is purged. Only an admin undoes a purge, for a copy that has missed it. Only a signed statement of
@@ -15,7 +15,7 @@ use protocol::{
     record::{Payload, Record, Role, SignedRecord},
     replicated::{
         Disposition, DispositionAction, DispositionStatement, Expiry, Forgotten, ForgottenBy, SnapshotRecord,
-        audit::Act, cluster_version,
+        audit::Act,
     },
     time::UnixMillis,
 };
@@ -89,7 +89,7 @@ impl ClientState {
         }
     }
 
-    /// Whether an open share may read this snapshot. A share that an older client made could be of any snapshot.
+    /// Whether an open share may read this snapshot. One that names no snapshot could be of any.
     fn may_be_shared(&self, snapshot: &SnapshotId, now: UnixMillis) -> bool {
         self.shares
             .active_guests(now)
@@ -254,10 +254,10 @@ impl Ledger {
         Ok(())
     }
 
-    /// Refuses a statement with replacements that an older orchestrator would refuse, or that is not an admin's.
+    /// Refuses a statement with replacements that is not an admin's.
     fn check_may_replace(&self, action: DispositionAction, is_admin: bool) -> Result<(), Failure> {
-        if self.cluster_version() < cluster_version::REPLACEMENTS {
-            Err(Failure::invalid("replacing snapshots needs nuthatch 0.7.0 on every orchestrator"))
+        if !self.rules().links_replacements {
+            Err(Failure::invalid("the cluster version does not allow replacing snapshots"))
         } else if !is_admin {
             Err(Failure::denied("only an admin may let one snapshot take the place of another"))
         } else if action != DispositionAction::Forget {
@@ -267,10 +267,10 @@ impl Ledger {
         }
     }
 
-    /// Refuses a statement that undoes purges if an older orchestrator would refuse it, or if it is not an admin's.
+    /// Refuses a statement that undoes purges if it is not an admin's.
     fn check_may_undo_purges(&self, action: DispositionAction, is_admin: bool) -> Result<(), Failure> {
-        if self.cluster_version() < cluster_version::RELISTING {
-            Err(Failure::invalid("listing purged snapshots again needs nuthatch 0.8.0 on every orchestrator"))
+        if !self.rules().undoes_purges {
+            Err(Failure::invalid("the cluster version does not allow listing purged snapshots again"))
         } else if !is_admin {
             Err(Failure::denied("only an admin may list purged snapshots again"))
         } else if action != DispositionAction::Undelete {

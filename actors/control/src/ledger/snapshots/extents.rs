@@ -1,4 +1,4 @@
-//! The extents (cluster version 7), comparisons (cluster version 9) and findings (cluster version 10) from which retention derives its holds.
+//! The extents, comparisons and findings from which retention derives its holds.
 
 use std::borrow::Cow;
 

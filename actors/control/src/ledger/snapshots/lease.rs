@@ -14,8 +14,7 @@ use protocol::{
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{
-        ClientUsage, Comparison, Disposition, Extent, Floor, Lease, ParentSnapshot, SeriesSummary, SnapshotRecord,
-        View, cluster_version,
+        ClientUsage, Comparison, Disposition, Extent, Floor, Lease, ParentSnapshot, SeriesSummary, SnapshotRecord, View,
     },
     time::UnixMillis,
 };
@@ -81,17 +80,17 @@ pub(in crate::ledger) struct SnapshotChain {
     /// The attempts at leases, oldest first, and what was granted for each: the newest
     /// `ATTEMPTS_KEPT_MAX`.
     pub attempts: Vec<(AttemptId, LeaseId)>,
-    /// The dispositions of snapshots, by sequence number. Cluster version 5.
+    /// The dispositions of snapshots, by sequence number.
     pub dispositions: BTreeMap<u64, Disposition>,
-    /// The space that the snapshots took when it was last measured. Cluster version 5.
+    /// The space that the snapshots took when it was last measured.
     pub usage: Option<ClientUsage>,
-    /// The extents of the snapshots that were measured, by sequence number. Cluster version 7.
+    /// The extents of the snapshots that were measured, by sequence number.
     pub extents: BTreeMap<u64, Extent>,
-    /// The comparisons that were recorded with extents, by sequence number. Cluster version 9.
+    /// The comparisons that were recorded with extents, by sequence number.
     pub comparisons: BTreeMap<u64, Comparison>,
-    /// The bounds of the dropped records. Cluster version 9.
+    /// The bounds of the dropped records.
     pub floor: Option<Floor>,
-    /// The summaries of the series whose earlier comparisons were dropped. Cluster version 9.
+    /// The summaries of the series whose earlier comparisons were dropped.
     pub summaries: BTreeMap<SeriesId, SeriesSummary>,
 }
 
@@ -222,7 +221,7 @@ impl Ledger {
     ) -> Result<Lease, Failure> {
         let LeaseRequest { client, repository, series, attempt, after } = request;
         let id = self.lease_id_at(log_position)?;
-        let has_rewrites = self.cluster_version() >= cluster_version::REWRITES;
+        let has_rewrites = self.rules().has_rewrites;
         let Some(client_state) = self.clients.get_mut(client).map(Arc::make_mut) else {
             return Err(Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())));
         };

@@ -1,4 +1,4 @@
-//! Links between rewritten snapshots and their originals. Cluster version 11.
+//! Links between rewritten snapshots and their originals.
 //!
 //! Retention, holds and the choice of a parent judge the original's record, and apply the result to its replacement.
 //! No measurement changes, so an erasure neither starts nor ends a hold.

@@ -1,4 +1,4 @@
-//! The state of each location of a storage, and the facts that copying takes from the ledger. Cluster version 8.
+//! The state of each location of a storage, and the facts that copying takes from the ledger.
 //!
 //! A location is the primary of a storage or one of its copies. A round brings a copy up to date, and a claim is a
 //! leader's exclusive right to work on a location.
@@ -70,7 +70,7 @@ fn add_unchecked(damage: &mut CopyDamage, objects: &[ObjectKey]) {
 
 /// The objects and snapshots that are known to be missing or corrupt in a copy.
 pub(crate) fn copy_damage(state: &LocationState) -> CopyDamage {
-    // Below cluster version 10, a round only counts the damage.
+    // A round in an old log only counts the damage.
     let has_unlisted_snapshots = state.round.is_some_and(|round| round.damaged > 0);
     state.damage.clone().unwrap_or(CopyDamage { has_unlisted_snapshots, ..CopyDamage::default() })
 }

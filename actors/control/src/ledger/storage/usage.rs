@@ -1,4 +1,4 @@
-//! Measured usage, and the estimate between two measurements that quotas use. Cluster version 5.
+//! Measured usage, and the estimate between two measurements that quotas use.
 
 use protocol::{
     failure::Failure,
@@ -12,7 +12,7 @@ use crate::ledger::{Ledger, index::publish::DedupState, prune::state::truncated_
 /// The usage of one domain in one repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::ledger) struct UsageState {
-    /// The bytes that commits have added since cluster version 5, as their clients count them.
+    /// The bytes that commits have added, as their clients count them.
     pub committed_bytes: u64,
     /// The last measurement.
     pub last_measurement: Option<Usage>,

@@ -1,11 +1,12 @@
 //! The audit trail.
 
+use crate::testing::versions;
 use protocol::{
     failure::Code,
     ids::NodeId,
     limits,
     record::{Payload, PersonClaim, Record, Storage},
-    replicated::{Applied, Command, audit::Act, cluster_version},
+    replicated::{Applied, Command, audit::Act},
 };
 
 use crate::{Ledger, testing::*};
@@ -37,7 +38,7 @@ fn acts_are_entered_once_with_who_and_when() {
 fn a_storage_with_certificates_is_kept_whole_from_version_9() {
     let storage = Storage { ca_certificates: vec![vec![0; 1500]; 5], ..storage_named("main") };
     let record = record(ADMINS[0], 1, Payload::Storage(storage));
-    for (version, is_kept) in [(cluster_version::COPIES, false), (cluster_version::RECOVERY, true)] {
+    for (version, is_kept) in [(versions::COPIES, false), (versions::RECOVERY, true)] {
         let mut ledger = admitted();
         raise_to(&mut ledger, version);
         witness(&mut ledger, 2, &record).unwrap();
@@ -58,7 +59,7 @@ fn a_person_is_named_from_version_12_and_only_by_the_key_that_made_the_claim() {
         let act = &ledger.audit_entries_after(0).last().unwrap().act;
         crate::report::weekly::author_and_action(&cluster(), act).0.to_owned()
     };
-    let version = cluster_version::PERSON_CLAIMS;
+    let version = versions::PERSON_CLAIMS;
     assert_eq!(entered_name(version, ADMINS[1], "ada"), "admin 11 for ada");
     assert_eq!(entered_name(version - 1, ADMINS[1], "ada"), "admin 11");
     assert_eq!(entered_name(version, ADMINS[0], "ada"), "admin 11");

@@ -121,18 +121,3 @@ fn restore_order_needs_version_6_and_one_client_and_is_audited() {
     });
     assert_eq!(audited.collect::<Vec<_>>(), ["helpdesk"]);
 }
-
-#[test]
-fn older_client_is_not_sent_restore_orders() {
-    let mut ledger = ledger();
-    decide(&mut ledger, restore_order(Selector::Client(client(0)))).unwrap();
-    let sent = [ClientReport::default(), ClientReport { understands_restore_orders: true, ..ClientReport::default() }]
-        .map(|report| {
-            decide(&mut ledger, Command::RecordRuns { client: client(0), report: Box::new(report) }).unwrap();
-            let enrollment = ledger.enrollment(&client(0)).unwrap();
-            let member =
-                crate::policy::ClientAttributes { client: client(0), domain: enrollment.domain, tags: Vec::new() };
-            crate::orders::to_send(&ledger, enrollment, &member, UnixMillis(2)).len()
-        });
-    assert_eq!(sent, [0, 1]);
-}

@@ -1,5 +1,6 @@
 //! Dropping the records of purged snapshots: what goes, what stays, and what voters, rebuilds and reports make of it.
 
+use crate::testing::versions;
 use protocol::{
     codec::blob::Blob,
     failure::Code,
@@ -8,7 +9,7 @@ use protocol::{
     record::Payload,
     replicated::{
         Applied, Command, CopyRound, CopyStep, DispositionAction, Extent, Outcome, PruneAction, PruneOptions,
-        PruneStatement, PruneStep, SeriesSummary, SnapshotRecord, cluster_version,
+        PruneStatement, PruneStep, SeriesSummary, SnapshotRecord,
     },
     time::UnixMillis,
     wire::{RecordCounts, ReportPeriod},
@@ -292,13 +293,11 @@ fn only_the_current_run_drops_and_only_while_pruning_is_allowed() {
 fn nothing_is_dropped_and_batches_stay_small_below_version_9() {
     let mut machine = Machine { ledger: enrolled(1), ..Machine::new() };
     machine.records.insert(record(ADMINS[0], 1, Payload::Storage(storage_named("main"))));
-    raise_to(&mut machine.ledger, cluster_version::FLOORS - 1);
+    raise_to(&mut machine.ledger, versions::FLOORS - 1);
     machine.back_up_times(4);
     machine.age();
     let run = machine.begin();
     let step = machine.plan().remove(0);
-    let times = |it: &Machine| DropCutoffs::of(&it.records, &it.ledger, &repository(1), it.ledger.cluster_time());
-    assert_eq!(times(&machine), None);
     assert_eq!(code(machine.step(run, step.clone())), Code::Invalid);
 
     let packs = (0..=limits::PRUNE_BATCH_MAX as u64).map(|index| object(LeaseId { incarnation: 1, index }, 0));
@@ -307,7 +306,6 @@ fn nothing_is_dropped_and_batches_stay_small_below_version_9() {
 
     raise(&mut machine.ledger);
     assert_eq!(machine.sequences(), [1, 2, 3, 4], "the upgrade alone drops nothing");
-    assert!(times(&machine).is_some());
     machine.step(run, step).unwrap();
     assert_eq!(machine.sequences(), [1, 4]);
     machine.step(run, retire).unwrap();
@@ -382,7 +380,7 @@ fn a_rebuild_carries_the_floor_and_needs_version_9_for_it() {
     machine.drop_planned();
     let floor = machine.ledger.floor(&client(0), &repository(1));
     let items = machine.ledger.export_items().collect();
-    assert_eq!(Command::ImportItems { from: 0, items }.min_cluster_version(), cluster_version::FLOORS);
+    assert_eq!(crate::ledger::min_cluster_version(&Command::ImportItems { from: 0, items }), versions::FLOORS);
 
     machine.rebuild();
     assert_eq!(machine.ledger.floor(&client(0), &repository(1)), floor);

@@ -1,12 +1,13 @@
 //! Imported snapshots: their mark, and their effect on parents, health and retention.
 
+use crate::testing::versions;
 use std::collections::BTreeSet;
 
 use protocol::{
     failure::Code,
     ids::{AttemptId, LeaseId, SnapshotId},
     record::{AcceptedImports, Layer, Payload, Selector},
-    replicated::{Applied, Command, Expiry, Lease, cluster_version, ledger::Item},
+    replicated::{Applied, Command, Expiry, Lease, ledger::Item},
     time::UnixMillis,
 };
 
@@ -99,8 +100,8 @@ fn import_needs_cluster_version_6() {
     assert_eq!(Stored::new(&ledger).read().visible_snapshots(&client(0))[0].original_time(), Some(UnixMillis(0)));
     let items: Vec<Item> = ledger.export_items().collect();
     assert_eq!(
-        Command::ImportItems { from: 0, items }.min_cluster_version(),
-        cluster_version::HISTORY,
+        crate::ledger::min_cluster_version(&Command::ImportItems { from: 0, items }),
+        versions::HISTORY,
         "also in a rebuild"
     );
 }

@@ -1,5 +1,6 @@
 //! Tests of key changes for clients, domains, the root and guests.
 
+use crate::testing::versions;
 use protocol::{
     codec::blob::Blob,
     crypto::encryption::{EncryptedBox, EncryptedToMany},
@@ -194,7 +195,7 @@ fn stolen_machine_cannot_overwrite_its_deposits() {
 
 #[test]
 fn the_first_box_of_each_algorithm_is_kept_from_version_12() {
-    let version_12 = protocol::replicated::cluster_version::HYBRID_BOXES;
+    let version_12 = versions::HYBRID_BOXES;
     for (version, expected) in [(version_12 - 1, &[(2, 1)][..]), (version_12, &[(2, 1), (1, 2)])] {
         let mut ledger = enrolled(1);
         raise_to(&mut ledger, version);

@@ -1,9 +1,10 @@
 //! Tests of readers, which a recovery kit or a recovery token admits.
 
+use crate::testing::versions;
 use protocol::{
     reader::Admission,
     record::{Record, RecoveryTerms, Revocation, Revoked, Subject},
-    replicated::{audit::Act, cluster_version},
+    replicated::audit::Act,
 };
 
 use super::{
@@ -97,7 +98,7 @@ fn invalid_admissions_change_nothing() {
     }
 
     let mut older = enrolled(1);
-    raise_to(&mut older, cluster_version::RECOVERY - 1);
+    raise_to(&mut older, versions::RECOVERY - 1);
     assert_eq!(code(apply(&mut older, 1, by_kit())), Code::Invalid);
 }
 

@@ -1,10 +1,11 @@
 //! Tests of key replacements that a recovery token approves.
 
+use crate::testing::versions;
 use protocol::{
     codec::blob::Blob,
     format::kit::WrappedRing,
     record::{Record, RecoveryTerms, Revocation, Revoked, TokenTerms},
-    replicated::{Succession, audit::Act, cluster_version},
+    replicated::{Succession, audit::Act},
 };
 
 use super::{
@@ -122,7 +123,7 @@ fn invalid_tokens_are_refused_with_their_cause_and_change_nothing() {
 #[test]
 fn a_token_needs_cluster_version_9() {
     let mut ledger = enrolled(1);
-    raise_to(&mut ledger, cluster_version::COPIES);
+    raise_to(&mut ledger, versions::COPIES);
     assert_refused(&mut ledger, 1, replace(approval(&recovery())), "needs cluster version 9");
 }
 

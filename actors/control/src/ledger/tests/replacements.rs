@@ -1,5 +1,6 @@
 //! A linked replacement is its original for retention, holds and parents, and no location loses both.
 
+use crate::testing::versions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
@@ -9,7 +10,7 @@ use protocol::{
     record::{Location, LocationSettings, Payload, Person, Role, Storage},
     replicated::{
         Applied, Command, CopyRound, CopyStep, Disposition, DispositionAction, DispositionStatement, Extent, Outcome,
-        SnapshotRecord, cluster_version,
+        SnapshotRecord,
     },
     time::UnixMillis,
 };
@@ -233,7 +234,7 @@ fn only_an_admin_links_and_only_a_rewrite_of_that_snapshot() {
 #[test]
 fn a_link_needs_the_cluster_version() {
     let mut ledger = enrolled(1);
-    raise_to(&mut ledger, cluster_version::REPLACEMENTS - 1);
+    raise_to(&mut ledger, versions::REPLACEMENTS - 1);
     let mut machine = Machine { ledger, ..Machine::new() };
     machine.commit((1, 1, false), None);
     let pairs = machine.rewrite(&machine.listed());
@@ -243,7 +244,7 @@ fn a_link_needs_the_cluster_version() {
 #[test]
 fn undoing_a_purge_needs_the_cluster_version() {
     let mut ledger = enrolled(1);
-    raise_to(&mut ledger, cluster_version::RELISTING - 1);
+    raise_to(&mut ledger, versions::RELISTING - 1);
     let mut machine = Machine { ledger, ..Machine::new() };
     let mut statement = machine.statement(DispositionAction::Undelete, &[]);
     statement.set_undoes_purges();

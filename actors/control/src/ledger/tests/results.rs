@@ -1,9 +1,10 @@
 //! The lasting results of checks and orders.
 
+use crate::testing::versions;
 use protocol::{
     ids::OrderId,
     record::{Order, Selector, Task},
-    replicated::{Cause, ClientReport, OrderAnswer, PassedCheck, Run, cluster_version},
+    replicated::{Cause, ClientReport, OrderAnswer, PassedCheck, Run},
 };
 
 use super::{
@@ -42,7 +43,7 @@ fn report_answers(ledger: &mut Ledger, answers: Vec<OrderAnswer>) {
 
 #[test]
 fn first_answer_stays_whatever_the_client_reports_later() {
-    let mut ledger = with_order(cluster_version::RECOVERY);
+    let mut ledger = with_order(versions::RECOVERY);
     let unknown = OrderId([2; 16]);
     report_answers(&mut ledger, vec![answer(ORDER, None), answer(unknown, None)]);
     for later in [vec![], vec![answer(ORDER, Some(Cause::DAMAGED))], vec![]] {
@@ -54,7 +55,7 @@ fn first_answer_stays_whatever_the_client_reports_later() {
 
 #[test]
 fn older_cluster_version_uses_the_report_and_keeps_it_once_it_rises() {
-    let mut ledger = with_order(cluster_version::COPIES);
+    let mut ledger = with_order(versions::COPIES);
     report_answers(&mut ledger, vec![answer(ORDER, None)]);
     assert_eq!(ledger.order_answer(&client(0), &ORDER), Some(answer(ORDER, None)));
     assert!(!ledger.parts().any(|(key, _)| key == PartKey::Client(client(0), parts::ClientPart::Results)));
@@ -66,7 +67,7 @@ fn older_cluster_version_uses_the_report_and_keeps_it_once_it_rises() {
 
 #[test]
 fn replacement_is_sent_only_pauses_and_unanswered_orders() {
-    let mut ledger = with_order(cluster_version::RECOVERY);
+    let mut ledger = with_order(versions::RECOVERY);
     let given = UnixMillis(1);
     let expires = UnixMillis(50);
     for (id, task) in [(2, Task::BackUp), (3, Task::Pause(expires)), (4, Task::Resume), (5, Task::BackUp)] {
@@ -97,7 +98,7 @@ fn replacement_is_sent_only_pauses_and_unanswered_orders() {
 
 #[test]
 fn answer_still_counts_after_a_revocation() {
-    let mut ledger = with_order(cluster_version::RECOVERY);
+    let mut ledger = with_order(versions::RECOVERY);
     report_answers(&mut ledger, vec![answer(ORDER, None)]);
     let mut records = RecordSet::new(cluster(), key(ROOT));
     records.insert_all([keyset(1)]);
@@ -114,7 +115,7 @@ fn answer_still_counts_after_a_revocation() {
 
 #[test]
 fn passed_check_outlasts_a_failure_and_is_never_dated_in_the_future() {
-    let mut ledger = with_order(cluster_version::RECOVERY);
+    let mut ledger = with_order(versions::RECOVERY);
     let mut report = |now: u64, at: u64, failed: Option<Cause>| {
         let check = Some(Run { at: UnixMillis(at), failed, ..Run::default() });
         let report = Box::new(ClientReport { check, ..ClientReport::default() });

@@ -1,5 +1,6 @@
 //! Dispositions of snapshots, and the steps of a prune run.
 
+use crate::testing::versions;
 use protocol::{
     crypto::sign::Signed,
     failure::Code,
@@ -10,7 +11,6 @@ use protocol::{
     replicated::{
         Applied, Command, Disposition, DispositionAction, DispositionStatement, Expiry, Forgotten, ForgottenBy,
         NewSegment, Outcome, PruneAction, PruneOptions, PruneStatement, PruneStep, Publication, Suspect,
-        cluster_version,
     },
     time::UnixMillis,
 };
@@ -430,8 +430,7 @@ fn a_pack_that_a_reindex_has_skipped_is_indexed_when_it_returns() {
     let mark = |objects: &[Suspect]| Command::MarkSuspect { repository, domain, objects: objects.to_vec() };
     let clear = |object: Suspect| Command::ClearSuspect { repository, domain, objects: vec![object.key] };
 
-    for (version, is_indexed) in [(cluster_version::RETURNED_PACKS - 1, false), (cluster_version::RETURNED_PACKS, true)]
-    {
+    for (version, is_indexed) in [(versions::RETURNED_PACKS - 1, false), (versions::RETURNED_PACKS, true)] {
         let ledger = &mut enrolled(2);
         raise_to(ledger, version);
         back_up(ledger, 0);

@@ -1,12 +1,13 @@
 //! The history of runs, and the audit of pauses.
 
+use crate::testing::versions;
 use protocol::{
     codec,
     ids::OrderId,
     job::JobId,
     limits,
     record::{Order, Payload, Selector, Task},
-    replicated::{Cause, ClientReport, Command, Run, RunRecord, cluster_version},
+    replicated::{Cause, ClientReport, Command, Run, RunRecord},
     time::UnixMillis,
 };
 
@@ -45,7 +46,7 @@ fn listed(ledger: &Ledger) -> Vec<(Option<u64>, u32, Option<Cause>)> {
 
 #[test]
 fn failure_outlasts_any_number_of_good_runs_and_is_entered_once() {
-    let mut ledger = at_version(cluster_version::RUNS);
+    let mut ledger = at_version(versions::RUNS);
     let mut own = vec![RunRecord::new(None, run(1, Some(Cause::UNREACHABLE)))];
     for hour in 1..=400 {
         own.push(RunRecord::new(None, run(hour * HOUR, None)));
@@ -76,7 +77,7 @@ fn report_with_a_malformed_extension_is_refused_when_new_but_replays_with_its_by
     let refusal = check_new_report(&report).unwrap_err();
     assert!(refusal.message.contains("extension 70"), "{refusal}");
 
-    let mut ledger = at_version(cluster_version::RUNS);
+    let mut ledger = at_version(versions::RUNS);
     send(&mut ledger, HOUR, report);
     assert_eq!(listed(&ledger), []);
     assert_eq!(codec::encode(&ledger.last_report(&client(0)).unwrap().report), bytes);
@@ -84,7 +85,7 @@ fn report_with_a_malformed_extension_is_refused_when_new_but_replays_with_its_by
 
 #[test]
 fn repeated_failure_keeps_its_number() {
-    let mut ledger = at_version(cluster_version::RUNS);
+    let mut ledger = at_version(versions::RUNS);
     let first = RunRecord::new(None, run(1, Some(Cause::BEFORE_HOOK)));
     let of_job = RunRecord::new(Some(JobId([1; 4])), run(2, None));
     send_runs(&mut ledger, 10, &[first, of_job]);
@@ -98,7 +99,7 @@ fn repeated_failure_keeps_its_number() {
 
 #[test]
 fn older_client_gets_a_history_from_its_last_runs_and_its_snapshots() {
-    let mut ledger = at_version(cluster_version::RUNS);
+    let mut ledger = at_version(versions::RUNS);
     let report = |at, failed| ClientReport { backup: Some(run(at, failed)), ..ClientReport::default() };
     let unreported = back_up_in(&mut ledger, series_id(0), HOUR);
     for hour in [2, 2, 3] {
@@ -125,7 +126,7 @@ fn history_never_makes_a_report_too_large() {
 /// A 0.5.0 orchestrator applies the same entries, and must reach the same state.
 #[test]
 fn runs_and_pauses_are_kept_only_from_version_10() {
-    for (version, is_kept) in [(cluster_version::RUNS - 1, false), (cluster_version::RUNS, true)] {
+    for (version, is_kept) in [(versions::RUNS - 1, false), (versions::RUNS, true)] {
         let mut ledger = at_version(version);
         for (id, task) in [(1, Task::Pause(UnixMillis(40))), (2, Task::BackUp), (3, Task::Resume)] {
             let id = OrderId([id; 16]);

@@ -98,25 +98,6 @@ fn a_late_machine_is_said_to_have_no_schedule_only_if_it_has_none() {
 }
 
 #[test]
-fn an_old_client_may_ignore_optional_file_system_snapshots_but_not_required_ones() {
-    for (setting, is_reported) in [("fs_snapshot=auto", false), ("fs_snapshot=required", true)] {
-        let mut machine = Machine::new(&[setting]);
-        machine.report(1, ClientReport { agent: "nuthatch/0.2.0".into(), not_understood: 1, ..Default::default() });
-        let issue = machine.issue(1, IssueKind::Policy);
-        assert_eq!(issue.is_some(), is_reported, "{setting}: {issue:?}");
-    }
-}
-
-#[test]
-fn an_old_client_may_ignore_the_rights_of_local_users() {
-    for (not_understood, is_reported) in [(1, false), (2, true)] {
-        let mut machine = Machine::new(&["local_users+=restore", "fs_snapshot=auto"]);
-        machine.report(1, ClientReport { agent: "nuthatch/0.3.0".into(), not_understood, ..Default::default() });
-        assert_eq!(machine.issue(1, IssueKind::Policy).is_some(), is_reported, "{not_understood}");
-    }
-}
-
-#[test]
 fn every_cause_has_a_description_of_its_own() {
     let numbers = (Cause::OTHER.0..=Cause::STORAGE_FULL.0).chain([Cause::FS_SNAPSHOT.0, Cause::NOT_SELF_TESTED.0]);
     let mut descriptions = BTreeSet::new();

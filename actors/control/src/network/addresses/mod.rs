@@ -34,7 +34,7 @@ pub fn split_list(address: &str) -> impl Iterator<Item = &str> {
     address.split(',')
 }
 
-/// Whether an entry of a list is a public address. Those are URLs, which older programs fail to resolve and so skip.
+/// Whether an entry of a list is a public address. Those are URLs.
 pub fn is_public(address: &str) -> bool {
     address.contains("://")
 }

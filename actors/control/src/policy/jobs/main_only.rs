@@ -1,7 +1,6 @@
 //! Exclusions that apply to the job `main` alone.
 //!
-//! Such a pattern is in a layer's `exclude`, and also in its `exclude_main_only`. A client that does not know the second
-//! list therefore excludes too much from its named jobs, and never uploads a file that was meant to stay out.
+//! Such a pattern is in a layer's `exclude`, and also in its `exclude_main_only`.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Jobs: the parts of a machine's backups that have their own sources, schedule, retention and lateness.
 //!
-//! A job's setting is stored in an ordinary layer under the key `FIELD@JOB`, which older programs preserve and ignore.
+//! A job's setting is stored in an ordinary layer under the key `FIELD@JOB`.
 //! The plain settings are the job `main`.
 //!
 //! Invariant: a machine has a named job only if the job has sources there, or a manual schedule of its own. The settings
@@ -22,7 +22,7 @@ use protocol::{
 
 pub use self::{
     main_only::keep_new_exclusions_to_main,
-    refusals::{adds_job_settings, check_job_limits, check_job_names},
+    refusals::{check_job_limits, check_job_names},
     section::{job_section, set_job_section, split_preset_for_job},
 };
 pub(super) use self::{

@@ -28,11 +28,6 @@ pub(in crate::policy) fn changed_jobs(layer: &Layer, before: Option<&Layer>) -> 
     jobs
 }
 
-/// Whether a change adds or alters a setting of a named job.
-pub fn adds_job_settings(before: &Policies, after: &Policies) -> bool {
-    after.iter().any(|(selector, layer)| !changed_jobs(layer, before.get(selector)).is_empty())
-}
-
 /// Refuses a layer that gains too many jobs.
 pub(in crate::policy) fn check_job_count(layer: &Layer, before: Option<&Layer>) -> Result<(), String> {
     let count = JobKey::jobs_in(layer).len();

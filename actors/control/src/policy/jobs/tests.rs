@@ -137,7 +137,6 @@ fn settings_of_a_job_that_no_layer_defines_are_refused() {
     };
     for changes in [&["keep_last@db=1"][..], &["sources@db="], &["sources@new+=/a"], &["schedule@new=manual"]] {
         assert_eq!(check_job_names(&before, &with_own(changes)), Ok(()), "{changes:?}");
-        assert!(adds_job_settings(&before, &with_own(changes)));
     }
     for change in ["keep_last@dbb=1", "schedule@new=daily", "sources@new=", "keep_last@cron=1"] {
         let refusal = check_job_names(&before, &with_own(&[change])).unwrap_err();
@@ -151,7 +150,6 @@ fn settings_of_a_job_that_no_layer_defines_are_refused() {
     let leftover = with_own(&["keep_last@gone=1"]);
     let changed = with_own(&["keep_last@gone=1", "nice=1"]);
     assert_eq!(check_job_names(&leftover, &changed), Ok(()));
-    assert!(!adds_job_settings(&leftover, &changed));
 }
 
 #[test]

@@ -80,7 +80,6 @@ fn source_is_dropped_only_if_no_job_reaches_it() {
 fn overlap_is_reported_once_and_its_exclusion_ends_it() {
     let photos = "sources@photos=/srv/a/photos";
     assert_eq!(cure_at("0.7.0", photos), exclude("--job main exclude+=/srv/a/photos"));
-    assert_eq!(cure_at("0.6.0", photos), exclude("exclude+=/srv/a/photos"));
     assert_eq!(overlap(photos, &format!("{photos} nice=1")), None);
     for pattern in ["/srv/a/photos", "/srv/a/", "photos/", "a/photos", "/srv/*/photos/**"] {
         assert_eq!(overlap("", &format!("{photos} exclude+={pattern}")), None, "{pattern}");
@@ -92,7 +91,6 @@ fn overlap_is_reported_once_and_its_exclusion_ends_it() {
     assert_eq!(cure_at("0.7.0", "sources@all=/"), exclude("--job all exclude+=/srv"));
     assert_eq!(cure_at("0.7.0", "sources@same=/srv"), OverlapCure::RemoveSource);
     assert_eq!(cure_at("0.7.0", "sources@mail=/srv/*/mail"), exclude("--job main 'exclude+=/srv/*/mail'"));
-    assert_eq!(cure_at("0.6.0", "sources@mail=/srv/*/mail"), OverlapCure::KeepBoth);
 }
 
 #[test]
@@ -134,15 +132,6 @@ fn exclusion_of_a_source_gets_the_command_that_removes_the_source() {
 
     assert!(cures("sources@photos=/srv/photos", "exclude+=/srv/photos").is_empty());
     assert!(cures("sources=/music exclude+=/music", "nice=1").is_empty());
-}
-
-#[test]
-fn client_that_is_too_old_for_jobs_is_named() {
-    let too_old = BackupObstacle::JobsNeedUpgrade(semver::Version::new(0, 6, 0));
-    let at = |version, after| effects(preview_at(version, &policies(""), &policies(after)));
-    assert_eq!(at(Some("0.5.0"), "sources@db=/a")[0], ("db".into(), Stops(too_old.clone())));
-    assert_eq!(at(None, "sources@db=/a")[0], ("db".into(), MayStop(too_old.clone())));
-    assert_eq!(at(Some("0.5.0"), "sources@db=/a sources=")[0], (String::new(), Stops(too_old)));
 }
 
 #[test]

@@ -6,12 +6,12 @@ use jiff::tz::TimeZone;
 use protocol::{job::JobName, record::Selector};
 
 use super::{
-    BackupObstacle, ChangeEffect, EffectiveJob, EffectivePolicy, PreviewFinding, reported_agent,
+    BackupObstacle, ChangeEffect, EffectiveJob, EffectivePolicy, PreviewFinding,
     warnings::{main_only_arguments, set_command},
 };
 use crate::policy::source_text::{covers, pattern_for_source};
 use crate::policy::{
-    FIELDS, JOBS_SINCE, JobKey, MAIN_ONLY_SINCE, ResolvedItem, SettingOrigin, is_older,
+    FIELDS, JobKey, ResolvedItem, SettingOrigin,
     keep_rules::{self, KeepRules},
     shown_value,
     values::has_wildcard,
@@ -186,16 +186,11 @@ fn overlap_cure(
     layer: &Selector,
     machine: &EffectivePolicy<'_>,
 ) -> OverlapCure {
-    let agent = reported_agent(machine.client);
-    let is_before = |version: &semver::Version| agent.is_some() && is_older(agent.as_deref(), version);
-    // An inherited exclusion spares a source that is named, but not the matches of a wildcard.
-    let is_inherited = outer.name.is_main() && is_before(&MAIN_ONLY_SINCE);
-    let empties_inner = is_inherited && sources.iter().any(|source| has_wildcard(source));
-    if empties_inner || is_before(&JOBS_SINCE) || !keeps_as_much(inner, outer, machine) {
+    if !keeps_as_much(inner, outer, machine) {
         return OverlapCure::KeepBoth;
     }
 
-    let mut words = if outer.name.is_main() && !is_inherited { main_only_arguments() } else { Vec::new() };
+    let mut words = if outer.name.is_main() { main_only_arguments() } else { Vec::new() };
     words.extend(sources.iter().map(|source| format!("exclude+={}", pattern_for_source(source))));
     OverlapCure::Exclude(set_command(Some(machine.fleet), layer, &outer.name, &words))
 }

@@ -147,7 +147,7 @@ pub struct ChangePreview {
     pub effects: BTreeMap<PreviewFinding, BTreeSet<AffectedMachine>>,
     /// The machines whose snapshots are kept by other rules.
     pub retention: Vec<RetentionChange>,
-    /// Probable mistakes, and settings that some clients are too old for.
+    /// Probable mistakes.
     pub warnings: Vec<String>,
 }
 

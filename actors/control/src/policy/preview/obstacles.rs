@@ -1,19 +1,17 @@
 //! Finds the settings of an effective policy that keep a machine from backing up.
 
 use jiff::tz::TimeZone;
-use protocol::{job::JobName, system::System};
+use protocol::system::System;
 use semver::Version;
 
 use super::{ChangeEffect, EffectiveJob, EffectivePolicy, exclusions::pattern_emptying_source, reported_agent};
-use crate::policy::{FsSnapshot, JOBS_SINCE, check_version_for, is_older};
+use crate::policy::FsSnapshot;
 
 /// A reason why a machine or one of its jobs makes no backups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BackupObstacle {
     /// Its program is older than this minimum.
     MinVersion(Version),
-    /// Its program runs only the job `main`, because it is older than this release.
-    JobsNeedUpgrade(Version),
     /// Its list of sources is empty.
     NoSources,
     /// A pattern excludes the whole content of each source.
@@ -22,8 +20,6 @@ pub enum BackupObstacle {
     NoSchedule,
     /// Its storage does not exist.
     StorageMissing,
-    /// Its program is too old for the storage of this name.
-    StorageNeedsUpgrade(String),
     /// The storage of this name is full.
     StorageFull(String),
     /// The storage of this name cannot be read.
@@ -43,12 +39,10 @@ impl BackupObstacle {
     pub fn name(&self) -> &'static str {
         match self {
             Self::MinVersion(_) => "min_version",
-            Self::JobsNeedUpgrade(_) => "jobs_need_upgrade",
             Self::NoSources => "no_sources",
             Self::AllExcluded => "all_excluded",
             Self::NoSchedule => "no_schedule",
             Self::StorageMissing => "storage_missing",
-            Self::StorageNeedsUpgrade(_) => "storage_needs_upgrade",
             Self::StorageFull(_) => "storage_full",
             Self::StorageUnreachable(_) => "storage_unreachable",
             Self::Quota => "quota",
@@ -71,17 +65,13 @@ impl BackupObstacle {
 impl EffectivePolicy<'_> {
     /// Every obstacle that stops all of the machine's backups, or may stop them.
     pub(super) fn obstacles(&self) -> Vec<ChangeEffect> {
-        [self.version_obstacles(), self.storage_obstacles(), self.quota_obstacles()].concat()
+        [Vec::from_iter(self.version_obstacle()), self.storage_obstacles(), self.quota_obstacles()].concat()
     }
 
     /// Every obstacle that stops the backups of one job, or may stop them. Those of the whole machine are in
     /// `obstacles`. Each `before` hook may stop the job, because the preview does not know which hooks are installed.
     pub(super) fn job_obstacles(&self, job: &EffectiveJob) -> Vec<ChangeEffect> {
         let mut effects = Vec::new();
-        if !job.name.is_main() {
-            effects.extend(self.too_old_for_jobs());
-        }
-
         if job.sources().is_empty() {
             effects.push(ChangeEffect::Stops(BackupObstacle::NoSources));
         } else if job.sources().iter().all(|source| pattern_emptying_source(&job.layers, &source.text).is_some()) {
@@ -105,34 +95,12 @@ impl EffectivePolicy<'_> {
         effects
     }
 
-    fn too_old_for_jobs(&self) -> Option<ChangeEffect> {
-        let is_too_old = reported_agent(self.client).map(|agent| is_older(Some(&agent), &JOBS_SINCE));
-        BackupObstacle::JobsNeedUpgrade(JOBS_SINCE).effect(is_too_old)
-    }
-
-    /// The obstacles from a program that is too old for the policy's minimum, for the storage, or for named jobs. The
-    /// last stops the whole machine only if it has no job `main`.
-    fn version_obstacles(&self) -> Vec<ChangeEffect> {
-        let agent = reported_agent(self.client);
-        let agent = agent.as_deref();
+    /// The obstacle from a program that is older than the policy's minimum.
+    fn version_obstacle(&self) -> Option<ChangeEffect> {
+        let least = self.values.least_version.clone()?;
         // A machine that has not reported yet may turn out to be new enough.
-        let effect = if agent.is_some() { ChangeEffect::Stops } else { ChangeEffect::MayStop };
-
-        let mut effects = Vec::new();
-        if let Some(least) = &self.values.least_version
-            && self.values.check_version(agent).is_err()
-        {
-            effects.push(effect(BackupObstacle::MinVersion(least.clone())));
-        }
-        if let Some(storage) = self.storage
-            && check_version_for(storage, agent).is_err()
-        {
-            effects.push(effect(BackupObstacle::StorageNeedsUpgrade(storage.name.clone())));
-        }
-        if self.job(&JobName::main()).is_none() {
-            effects.extend(self.too_old_for_jobs());
-        }
-        effects
+        let is_too_old = reported_agent(self.client).map(|agent| self.values.check_version(Some(&agent)).is_err());
+        BackupObstacle::MinVersion(least).effect(is_too_old)
     }
 
     fn storage_obstacles(&self) -> Vec<ChangeEffect> {

@@ -84,7 +84,6 @@ fn an_obstacle_is_reported_only_by_the_change_that_introduces_it() {
         ("schedule=manual", Stops(BackupObstacle::NoSchedule)),
         ("schedule=2027-01-05", Stops(BackupObstacle::NoSchedule)),
         ("storage=gone", Stops(BackupObstacle::StorageMissing)),
-        ("storage=plain", Stops(BackupObstacle::StorageNeedsUpgrade("plain".into()))),
         ("storage=full", Stops(BackupObstacle::StorageFull("full".into()))),
         ("storage=down", Stops(BackupObstacle::StorageUnreachable("down".into()))),
         ("quota=1kB", Stops(BackupObstacle::Quota)),
@@ -241,23 +240,6 @@ fn settings_that_contradict_each_other_are_named_once() {
         assert_eq!(reach(own, after, &format!("{after} nice=1")), (1, Vec::new()));
     }
     assert_eq!(reach("overdue=24h least_version=0.6.0", "", "upgrade=0.6.0"), (1, Vec::new()));
-}
-
-#[test]
-fn an_exclusion_is_announced_as_a_hold_only_for_an_old_client() {
-    let warns = |version, after| {
-        let clients = [machine(Some(version), System::Linux)];
-        let before = policies("keep_last=1 exclude+=old");
-        let after = with(before.clone(), Selector::Cluster, after);
-        ChangePreview::new(&before, &after, Some(&fleet(&clients, &records())))
-            .warnings
-            .concat()
-            .contains("causes a hold")
-    };
-    assert!(warns("0.5.0", "exclude+=node_modules"));
-    assert!(warns("0.5.0", "largest_file=1GB"));
-    assert!(!warns("0.5.0", "exclude-=old"));
-    assert!(!warns("0.6.0", "exclude+=node_modules"));
 }
 
 #[test]

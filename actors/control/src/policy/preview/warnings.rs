@@ -1,22 +1,20 @@
-//! Warnings about a policy change: probable mistakes, backups that nothing watches, and clients that are too old.
+//! Warnings about a policy change: probable mistakes, and backups that nothing watches.
 
 use std::collections::BTreeSet;
 
 use protocol::{ids::ClientId, job::JobName, record::Selector, wire::ClientStatus};
 
-use super::{FleetFacts, reported_agent};
+use super::FleetFacts;
 use crate::{
     advice,
     policy::{
-        self, OverdueRule, Policies, PolicyJob, PolicyLayers, SettingOrigin,
+        OverdueRule, Policies, PolicyJob, PolicyLayers, SettingOrigin,
         jobs::changed_jobs,
-        keep_rules,
-        review::{self, VersionRequirement},
+        review::{self},
     },
-    text,
 };
 
-/// Client names in one warning, and warnings of one kind about one policy. The rest is counted.
+/// Warnings of one kind about one policy. The rest is counted.
 const LISTED_MAX: usize = 20;
 
 /// Returns the warnings about a change. `fleet` is `None` if the cluster could not list its machines.
@@ -28,17 +26,12 @@ pub fn about_change(before: &Policies, after: &Policies, fleet: Option<&FleetFac
     }
     for (selector, layer) in after {
         warnings.extend(truncate_warnings(review::warnings(layer, before.get(selector)), "values"));
-        for requirement in review::requirements(layer, before.get(selector)) {
-            let programs = clients.map(|clients| reported_programs(clients, after, selector));
-            warnings.extend(old_clients_warning(&requirement, programs.as_deref()));
-        }
     }
 
     let machines = clients.unwrap_or_default().iter().filter(|client| !client.is_permanently_revoked());
     let machines: Vec<[PolicyLayers; 2]> =
         machines.map(|client| [before, after].map(|policies| PolicyLayers::as_read_by(policies, client))).collect();
     warnings.extend(unused_job_warnings(before, after, &machines, fleet));
-    warnings.extend(exclusion_hold_warning(before, after, clients.unwrap_or_default()));
     warnings.extend(never_late_warnings(before, after, &machines, fleet));
 
     let future = future_machines(before, after, &machines);
@@ -55,30 +48,6 @@ fn truncate_warnings(mut warnings: Vec<String>, subjects: &str) -> Vec<String> {
         warnings.push(format!("{more} more {subjects} have similar problems."));
     }
     warnings
-}
-
-/// Names the clients that are too old to state what a new exclusion removes, so that it can look like a loss.
-fn exclusion_hold_warning(before: &Policies, after: &Policies, clients: &[ClientStatus]) -> Option<String> {
-    let since = &policy::EXCLUSIONS_STATED_SINCE;
-    let mut names = Vec::new();
-    for client in clients.iter().filter(|client| !client.is_permanently_revoked() && client.snapshots > 0) {
-        if reported_agent(client).is_none_or(|agent| !policy::is_older(Some(&agent), since)) {
-            continue;
-        }
-        let [old, new] = [before, after].map(|policies| PolicyLayers::as_read_by(policies, client));
-        if old != new && keep_rules::wants_holds(&new.resolve().values()) && new.may_exclude_more_than(&old) {
-            names.push(text::escape_controls(&client.enrollment.name).into_owned());
-        }
-    }
-    let clients = text::counted(names.len() as u64, "client");
-    names.sort();
-    names.truncate(LISTED_MAX);
-    (!names.is_empty()).then(|| {
-        format!(
-            "A large exclusion looks like lost data on {clients} older than Nuthatch {since}, and causes a hold: {}.",
-            names.join(", ")
-        )
-    })
 }
 
 /// The machines that a policy applies to. Each is given by its layers before and after the change.
@@ -221,64 +190,5 @@ pub(super) fn selector_argument(fleet: Option<&FleetFacts<'_>>, selector: &Selec
                 None => format!("client:{}", id.short()),
             }
         }
-    }
-}
-
-/// Lists the name and the reported program of each client that a policy applies to.
-fn reported_programs(
-    clients: &[ClientStatus],
-    policies: &Policies,
-    selector: &Selector,
-) -> Vec<(String, Option<String>)> {
-    let is_selected = |client: &&ClientStatus| {
-        !client.is_permanently_revoked()
-            && PolicyLayers::of(policies, &client.enrollment).layers.iter().any(|(of, _)| of == selector)
-    };
-    clients.iter().filter(is_selected).map(|client| (client.enrollment.name.clone(), reported_agent(client))).collect()
-}
-
-/// Names the clients that will ignore a setting, or may ignore it because they have reported no version.
-fn old_clients_warning(
-    requirement: &VersionRequirement,
-    programs: Option<&[(String, Option<String>)]>,
-) -> Option<String> {
-    let VersionRequirement { field, version } = requirement;
-    let needs = format!("This {field} setting needs Nuthatch {version} or later.");
-    let effect = if *field == "sources" { "fail with a missing source" } else { "ignore it" };
-    let Some(programs) = programs else {
-        return Some(format!("{needs} Older clients will {effect}; `nuthatch release status` lists their versions."));
-    };
-    let older = programs.iter().filter(|(_, agent)| policy::is_older(agent.as_deref(), version));
-    let mut names: Vec<String> = older
-        .map(|(name, agent)| match agent.as_deref().and_then(policy::version_of) {
-            Some(reported_version) => format!("{} ({reported_version})", text::escape_controls(name)),
-            None => format!("{} (version unknown)", text::escape_controls(name)),
-        })
-        .collect();
-    let count = names.len();
-    names.sort();
-    names.truncate(LISTED_MAX);
-    if count > LISTED_MAX {
-        names.push(format!("and {} more (see `nuthatch release status`)", count - LISTED_MAX));
-    }
-    let clients = text::counted(count as u64, "client");
-    (count > 0).then(|| format!("{needs} {clients} will {effect} until upgraded: {}.", names.join(", ")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clients_that_are_too_old_for_a_setting_are_named() {
-        let requirement = VersionRequirement { field: "example", version: "0.2.0".parse().unwrap() };
-        let programs = [("new", Some("nuthatch/0.2.0")), ("old", Some("nuthatch/0.1.0")), ("silent", None)]
-            .map(|(name, agent)| (name.to_owned(), agent.map(str::to_owned)));
-        let warning = old_clients_warning(&requirement, Some(&programs)).unwrap();
-        assert!(warning.ends_with("2 clients will ignore it until upgraded: old (0.1.0), silent (version unknown)."));
-        assert_eq!(old_clients_warning(&requirement, Some(&programs[..1])), None);
-        assert!(old_clients_warning(&requirement, None).unwrap().contains("Older clients will ignore it"));
-        let many = vec![programs[1].clone(); 1000];
-        assert!(old_clients_warning(&requirement, Some(&many)).unwrap().contains("and 980 more"));
     }
 }

@@ -11,9 +11,8 @@ use protocol::{
     codec, limits,
     record::{Layer, Setting, Value},
 };
-use semver::Version;
 
-use super::{FIELDS, JobKey, PolicyField, spelling, systems, values};
+use super::{JobKey, PolicyField, spelling, systems, values};
 
 type SectionSettings = BTreeMap<String, Setting>;
 
@@ -84,37 +83,6 @@ pub fn abbreviate(message: String) -> String {
         return message;
     }
     message.chars().take(half).chain(" ... ".chars()).chain(message.chars().skip(count - half)).collect()
-}
-
-/// A setting that older clients ignore.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VersionRequirement {
-    /// The name of the field.
-    pub field: &'static str,
-    /// The first release that reads the setting.
-    pub version: Version,
-}
-
-/// Returns the changed settings of a layer that have no form which release 0.1.0 reads. Those of jobs are left out,
-/// because a client that knows jobs reads all of today's fields.
-pub fn requirements(layer: &Layer, before: Option<&Layer>) -> Vec<VersionRequirement> {
-    requirements_among(FIELDS, layer, before)
-}
-
-fn requirements_among(fields: &[PolicyField], layer: &Layer, before: Option<&Layer>) -> Vec<VersionRequirement> {
-    let mut needed = BTreeMap::new();
-    for (name, setting, _) in changed_settings(layer, before) {
-        let Some(field) = fields.iter().find(|field| field.name == name) else { continue };
-        let Some(since) = &field.since else { continue };
-        // A client ignores a whole list if it cannot read one item, so unchanged items count too.
-        if since.only_if.is_none_or(|is_new| texts(setting).iter().any(|text| is_new(text))) {
-            needed.extend(since.version.parse::<Version>().ok().map(|version| (field.name, version)));
-        }
-        if name == "sources" && texts(setting).iter().any(|text| systems::is_windows(text)) {
-            needed.insert(field.name, Version::new(0, 3, 0));
-        }
-    }
-    needed.into_iter().map(|(field, version)| VersionRequirement { field, version }).collect()
 }
 
 /// Returns a warning for each new value that is valid but probably does not do what its author meant.

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use protocol::record::Selector;
 
 use super::*;
-use crate::policy::{FieldChange, check_layer, fields::FirstRelease};
+use crate::policy::{FIELDS, FieldChange, check_layer};
 
 fn layer(changes: &[&str]) -> Layer {
     let changes: Vec<FieldChange> = changes.iter().map(|text| FieldChange::parse(text).unwrap()).collect();
@@ -145,47 +145,6 @@ fn oversized_input_is_refused_briefly() {
     assert!(check_layer(&Selector::Cluster, &large, None).unwrap_err().contains("too long"));
     let why = signed(&format!("overdue={}", "9".repeat(50_000))).unwrap_err();
     assert!(why.len() < 500 && why.starts_with("overdue"), "{why}");
-}
-
-#[test]
-fn settings_without_a_released_form_require_a_newer_client() {
-    let since = |name, only_if| PolicyField {
-        since: Some(FirstRelease { version: "0.2.0", only_if }),
-        ..*PolicyField::named(name).unwrap()
-    };
-    let fields = [since("nice", None), since("sources", Some(|text: &str| text == "/new"))];
-    let needed = |changes: &[&str], before: &[&str]| -> Vec<String> {
-        let found = requirements_among(&fields, &layer(changes), Some(&layer(before)));
-        found.iter().map(|it| format!("{} {}", it.field, it.version)).collect()
-    };
-    assert_eq!(needed(&["nice=1", "sources=/old", "transfers=2"], &[]), ["nice 0.2.0"]);
-    assert_eq!(needed(&["nice=1", "sources=/new", "sources=/old"], &["nice=1", "sources=/new"]), ["sources 0.2.0"]);
-}
-
-#[test]
-fn wildcard_sources_and_ignore_file_names_require_a_newer_client() {
-    let needed =
-        |changes: &[&str]| -> Vec<_> { requirements(&layer(changes), None).iter().map(|it| it.field).collect() };
-    assert_eq!(needed(&["sources=/home"]), [""; 0]);
-    assert_eq!(
-        needed(&["sources=/home/*/Documents", "ignore_file_names=.kopiaignore"]),
-        ["ignore_file_names", "sources"]
-    );
-}
-
-#[test]
-fn fields_added_after_the_first_release_name_their_version() {
-    let released = "sources exclude exclude_if_present exclude_caches ignore_files one_file_system largest_file storage \
-        schedule time_zone jitter windows bandwidth on_battery on_metered nice transfers file_errors retry before after \
-        action_timeout verify verify_read overdue notify least_version wanted_version upgrade upgrade_from \
-        upgrade_timeout tags";
-    // Only orchestrators apply retention and quotas, so a client's version does not matter for them.
-    for field in FIELDS.iter().filter(|it| !crate::retention::depends_on(it.name) && !crate::quota::is_field(it.name)) {
-        match &field.since {
-            Some(since) => _ = Version::parse(since.version).unwrap(),
-            None => assert!(released.split(' ').any(|name| name == field.name), "{} needs `since`", field.name),
-        }
-    }
 }
 
 proptest! {

@@ -23,9 +23,7 @@ use protocol::{
     ids::{Hash, LeaseId},
     limits,
     record::{Channel, Target},
-    replicated::{
-        Alert, AlertChange, Command, Condition, Enrollment, HealthIssue, IssueKind, Severity, cluster_version,
-    },
+    replicated::{Alert, AlertChange, Command, Condition, Enrollment, HealthIssue, IssueKind, Severity},
     time::UnixMillis,
     wire::{Health, JobHealth},
 };
@@ -141,10 +139,7 @@ impl AlertTask {
         let records = self.context.records.set().read();
         let ledger = self.context.log.ledger().read();
         let is_in_use = records.alert_targets().next().is_some() || ledger.alerts_after(None).next().is_some();
-        is_in_use
-            && ledger.cluster_version() >= cluster_version::FLEET
-            && !ledger.is_importing()
-            && !self.context.awaits_rebuild(&ledger)
+        is_in_use && !ledger.is_importing() && !self.context.awaits_rebuild(&ledger)
     }
 
     /// Judges the cluster and all clients, and compares the result with the ledger's alerts.

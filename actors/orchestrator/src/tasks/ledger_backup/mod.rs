@@ -23,7 +23,7 @@ use protocol::{
     format::ledger::{LedgerBackupHead, encryption_key},
     ids::{Hash, RepositoryId},
     record::{Committed, SecretId, Subject},
-    replicated::{Command, LedgerBackup, cluster_version},
+    replicated::{Command, LedgerBackup},
     wire::BackupStatus,
 };
 use tokio::{
@@ -320,9 +320,7 @@ impl LedgerBackupTask {
     /// without a quorum.
     fn record_in_ledger(&mut self) {
         while self.recording.try_join_next().is_some() {}
-        if !self.recording.is_empty()
-            || self.context.log.ledger().read().cluster_version() < cluster_version::BACKUPS_NOTED
-        {
+        if !self.recording.is_empty() {
             return;
         }
         let Some(backup) = self.to_record.take() else { return };

@@ -44,8 +44,6 @@ pub struct EncryptWorkerArguments {
     pub context: RepoContext,
     pub index: Arc<ChunkIndex>,
     pub tools: Arc<EncryptionTools>,
-    /// See `BackupRun::may_split_chunks`.
-    pub may_split_chunks: bool,
     /// The lease of the last complete snapshot.
     pub last_complete_lease: Option<LeaseId>,
     pub buffers: Arc<BufferPool>,
@@ -187,9 +185,7 @@ impl EncryptWorkerArguments {
 
     /// Splits the chunks that the index lacks, if their file is edited in place or is stored in small chunks already.
     async fn split_new_chunks(&self, mut encryption: BatchEncryption) -> Result<BatchEncryption, RepoError> {
-        let is_edited = |position: &usize| {
-            self.may_split_chunks && encryption.batch.chunks[*position].split_rule != SplitRule::IfStoredSplit
-        };
+        let is_edited = |position: &usize| encryption.batch.chunks[*position].split_rule != SplitRule::IfStoredSplit;
         let (mut to_split, unrelated): (Vec<usize>, Vec<usize>) =
             encryption.new_splittable_chunks().into_iter().partition(is_edited);
 

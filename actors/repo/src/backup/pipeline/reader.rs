@@ -54,8 +54,6 @@ pub struct ReaderArguments {
     pub tree_reader: TreeReader,
     pub known_chunks: Arc<KnownChunks>,
     pub known_tree_nodes: Arc<KnownChunks>,
-    /// See `BackupRun::may_split_chunks`.
-    pub may_split_chunks: bool,
     /// The lease of the last complete snapshot.
     pub last_complete_lease: Option<LeaseId>,
     /// Chunks of the parents that were lost since.
@@ -107,7 +105,6 @@ impl Actor for BackupReader {
             tree_reader,
             known_chunks,
             known_tree_nodes,
-            may_split_chunks,
             last_complete_lease,
             suspects,
             memory: PipelineMemory { credit, buffers, .. },
@@ -125,7 +122,6 @@ impl Actor for BackupReader {
                 context: context.clone(),
                 index: index.clone(),
                 tools: tools.clone(),
-                may_split_chunks,
                 last_complete_lease,
                 buffers: buffers.clone(),
                 writer: writer.clone(),

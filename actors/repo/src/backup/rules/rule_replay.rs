@@ -41,7 +41,7 @@ impl ReplayedIgnoreFiles {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         self.files.push(Arc::new(IgnoreFile::parse(path, name, bytes, self.ignores_case)?.0));
-        // Releases before 0.7.0 read Kopia's ignore files in our syntax, so both readings count.
+        // The backups of some stored snapshots read Kopia's ignore files in our syntax, so both readings count.
         if let Some(translated) = IgnoreFile::translate_from_kopia(name, bytes) {
             self.files.push(Arc::new(IgnoreFile::parse(path, name, &translated, self.ignores_case)?.0));
         }

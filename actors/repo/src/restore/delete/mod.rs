@@ -289,8 +289,8 @@ fn recorded_rules(snapshot: &Snapshot, is_share: bool) -> Result<BackupRules, Re
         Some(rules) => return Ok(rules),
         None if !has_omitted => return Ok(BackupRules::default()),
         None => {
-            "its backup had exclusions or unreadable files, and the snapshot does not record them in full (it is older \
-             than Nuthatch 0.2.0, or its rules are very long)"
+            "its backup had exclusions or unreadable files, and the snapshot does not record them in full (it is very \
+             old, or its rules are very long)"
         }
     };
     Err(RepoError::invalid(format!(

@@ -98,7 +98,6 @@ fn job(parts: &[BackupOutcome], started: UnixMillis) -> BackupRun {
         started_at: started,
         memory_bytes: limits.memory_bytes,
         parallel_uploads: limits.transfers,
-        may_split_chunks: true,
         uncommitted_packs: Vec::new(),
         journal: Arc::new(NoPackJournal),
         end_part: CancellationToken::new(),

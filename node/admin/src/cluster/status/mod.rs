@@ -129,7 +129,7 @@ pub async fn check_cluster(session: &OperatorSession) -> Result<(ClusterSurvey, 
     Ok((survey, storages.unwrap_or_default()))
 }
 
-/// The space and the copies of each storage. The list is empty if the orchestrators run an older program.
+/// The space and the copies of each storage.
 pub fn storage_health(roster: &ClusterRoster) -> Vec<StorageHealth> {
     roster.view().storages()
 }
@@ -165,7 +165,7 @@ async fn gather_status(session: &OperatorSession) -> Result<ClusterOverview, Cli
             Ok(listed_clients) => {
                 session.operator.count_clients_once(&mut survey.roster, listed_clients.len()).await;
                 clients = Some(listed_clients);
-                // Older orchestrators do not know this call.
+                // The rest of the status is useful without it.
                 pruning = session.operator.pruning_status().await.ok();
             }
             Err(failure) => {

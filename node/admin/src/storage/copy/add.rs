@@ -247,7 +247,6 @@ impl NewCopy {
         // No bucket, key or directory is created for a copy that cannot be added.
         let all_storages = storages(session).await?;
         let (storage, earlier) = self.choose_storage(&all_storages)?;
-        session.operator.require_copies().await?;
         let (mut copy, options, keys) = match target {
             CopyTarget::Bucket(bucket) => *bucket,
             #[cfg(target_os = "linux")]

@@ -1,7 +1,5 @@
 //! `storage copy list`, which shows the state of each storage's locations.
 
-use std::path::PathBuf;
-
 use control::copies::{age_secs, is_incomplete, is_late};
 use node_host::{human, text::escape_controls};
 use node_session::{
@@ -22,7 +20,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::set::{self, CopySettingsJson};
-use crate::sheet::save_or_confirm;
 
 /// The limit of a remote's trash, and the remedy.
 pub(super) const REMOTE_DELETION_NOTE: &str = "The trash stops only the cluster: root on the server has the remote's login. \
@@ -34,15 +31,6 @@ pub(super) const REMOTE_DELETION_NOTE: &str = "The trash stops only the cluster:
 Example:
   nuthatch storage copy list"))]
 pub struct CopyListArgs {
-    /// The earlier spelling of `nuthatch sheet`.
-    #[arg(long, hide = true)]
-    sheet: bool,
-    /// The same for its option of this name.
-    #[arg(long, hide = true, value_name = "FILE", conflicts_with = "sheet")]
-    page: Option<PathBuf>,
-    /// The same for its option of this name.
-    #[arg(long, hide = true, value_name = "CODE", conflicts_with_all = ["sheet", "page"])]
-    confirm: Option<String>,
     #[command(flatten)]
     home: HomeArgs,
 }
@@ -51,6 +39,7 @@ pub struct CopyListArgs {
 struct CopyListReport {
     primaries: Vec<LocationJson>,
     copies: Vec<LocationJson>,
+    /// Always null. Scripts may read it.
     sheet: Option<String>,
     /// Whether this machine has the root key, and nobody has confirmed a sheet with it.
     sheet_missing: bool,
@@ -156,11 +145,8 @@ pub async fn run(args: CopyListArgs, output: CommandOutput) -> Result<(), CliErr
     OperatorSession::with(&args.home, async |session| {
         let storages = session.operator.copies().await?;
         let now = session.env().clock.now();
-        let sheet = if args.sheet { Some(ClusterSheet::of(session).await?.text()) } else { None };
-        let sheet_result = save_or_confirm(session, args.page.as_deref(), args.confirm.as_deref()).await?;
-        let sheet_output = sheet.clone().or(sheet_result);
         let sheet_missing = ClusterSheet::is_missing(session).await?;
-        let mut report = CopyListReport { primaries: Vec::new(), copies: Vec::new(), sheet, sheet_missing };
+        let mut report = CopyListReport { primaries: Vec::new(), copies: Vec::new(), sheet: None, sheet_missing };
         let mut sections = Vec::new();
         for storage in &storages {
             report.primaries.push(location_json(storage, &storage.primary, now));
@@ -174,7 +160,7 @@ pub async fn run(args: CopyListArgs, output: CommandOutput) -> Result<(), CliErr
                 command!("nuthatch storage copy add --help").as_written()
             ));
         }
-        output.result(report, || sheet_output.unwrap_or_else(|| sections.join("\n\n")));
+        output.result(report, || sections.join("\n\n"));
         Ok(())
     })
     .await

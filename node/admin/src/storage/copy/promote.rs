@@ -183,9 +183,6 @@ fn describe_steps(not_copied: &[UncopiedSnapshotJson], runs_round: bool, url: &s
 
 /// Warns of the properties that make a copy a poor primary.
 fn warn_of_drawbacks(name: &str, copy: &Location, output: CommandOutput) {
-    if copy.storage.needs_new_clients() {
-        output.note("Warning: Machines with nuthatch 0.1.0 cannot use this location. Upgrade them.");
-    }
     if copy.settings.has_write_cache() {
         output.note(&format!("Warning: {}", super::write_cache_warning(name)));
     }

@@ -97,7 +97,7 @@ impl TicketSigner {
         let len_text = len.to_string();
         let form = self.location.upload_form;
         let checksum = data_encoding::BASE64.encode(&hash.0);
-        // Clients do not send `host` themselves, but those of 0.1.0 refuse a ticket that lacks it.
+        // Clients do not send `host` themselves, but the signature covers it.
         let mut own_headers = vec![("host", self.location.host.as_str()), ("content-length", len_text.as_str())];
         if form.has_if_none_match {
             own_headers.push(("if-none-match", "*"));

@@ -39,7 +39,7 @@ impl UploadForm {
         storage.set_flag(StorageFlag::Checksum, self.has_checksum);
     }
 
-    /// All forms, the preferred ones first. `If-None-Match` is given up last, because 0.1.0 insists on it.
+    /// All forms, the preferred ones first. `If-None-Match` is given up last, because it stops repeated uploads.
     fn candidates(prefers_checksum: bool) -> impl Iterator<Item = Self> {
         // Each bit gives up one preference. The lowest bit changes first.
         (0..8).map(move |bits| Self {
@@ -64,11 +64,11 @@ impl UploadForm {
             ),
             (false, true) => (
                 "The server rejects If-None-Match, so uploads omit it.",
-                "A client can upload one of its own objects a second time, with the same bytes. Clients need nuthatch 0.2.0 or later.",
+                "A client can upload one of its own objects a second time, with the same bytes.",
             ),
             (false, false) => (
                 "The server rejects If-None-Match and x-amz-acl, so uploads omit both.",
-                "A client can upload one of its own objects a second time, with the same bytes, and only the bucket's own settings keep objects private. Clients need nuthatch 0.2.0 or later.",
+                "A client can upload one of its own objects a second time, with the same bytes, and only the bucket's own settings keep objects private.",
             ),
         };
         ProbeResult::note(CHECK, format!("{observation}{checksum}"), consequence)

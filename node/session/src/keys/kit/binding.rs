@@ -134,7 +134,7 @@ mod tests {
         let text = prepared.encode().as_bytes().to_vec();
         let decode = |text: &[u8]| PreparedRecoveryKey::decode(key.public, text).map(|decoded| decoded.recipient);
         assert_eq!(decode(&text), Some(prepared.recipient));
-        assert_eq!(decode(&text[..64]), Some(key.public.into()), "the file of release 0.7.0");
+        assert_eq!(decode(&text[..64]), Some(key.public.into()), "a file without a hybrid key");
         assert_eq!(decode(&text[..text.len() - 64]), None);
         for position in [0, 1000, text.len() - 1] {
             let mut damaged = text.clone();

@@ -30,7 +30,6 @@ use protocol::{
     crypto::aead::Cipher,
     failure::Code,
     record::{Codec, Trust},
-    replicated::cluster_version::ClusterVersions,
     token::Token,
 };
 use repo::{BackupOutcome, CancellationToken, ReadData, RestoreOptions, RunProgress};
@@ -248,8 +247,6 @@ impl DemoRunner {
         env.storages = Arc::new(WatchedStorages { inner: env.storages, trigger: trigger.clone() });
         let mut client = Client::open(&env, KeepAlivePace::Busy)?;
         let link = client.link().clone();
-        // A new cluster raises its version only while all orchestrators run, and the later steps need that.
-        link.require_cluster_version(&*env.clock, ClusterVersions::OWN.last, "the demo").await?;
         let started = env.clock.monotonic();
         let shown = ProgressLabel { verb: "backing up", transfer_verb: "uploaded", bytes_total: None };
         let mut loss = None;

@@ -30,7 +30,7 @@ const PARTIAL_TAG: &str = "partial";
 
 /// Import the snapshots of Nuthatch's format 1.
 ///
-/// Format 1 was written before release 0.1.0. Enroll the machine in a new cluster with a new data directory, and then
+/// Format 1 was written before the first release. Enroll the machine in a new cluster with a new data directory, and then
 /// run this command. It needs no old orchestrator, and writes neither to the old storage nor to the old data directory.
 ///
 /// Everything that is read is authenticated. A snapshot that needs damaged data is not imported, and the exit code is
@@ -49,7 +49,7 @@ pub struct ImportV1Args {
     ///
     /// An address needs a credential that can get and list objects. A directory, which is that of the built-in storage
     /// or a copy of a bucket, needs none.
-    #[arg(long, alias = "endpoint", value_name = "URL|DIR")]
+    #[arg(long, value_name = "URL|DIR")]
     from_storage: String,
     #[command(flatten)]
     bucket: BucketArgs,

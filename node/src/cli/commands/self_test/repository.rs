@@ -100,7 +100,6 @@ impl ScratchRepository {
             started_at: now,
             memory_bytes: limits::MEMORY_BYTES_MIN,
             parallel_uploads: Some(1),
-            may_split_chunks: true,
             uncommitted_packs: Vec::new(),
             journal: Arc::new(NoPackJournal),
             end_part: CancellationToken::new(),

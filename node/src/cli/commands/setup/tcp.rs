@@ -13,7 +13,7 @@ use super::{
 /// The configuration that the package installs. It opens no TCP port and none for IPv6, because an upgrade installs it
 /// too.
 const PACKAGED_CONFIG: &str = include_str!("../../../../../deploy/examples/orchestrator.toml");
-/// The heading that releases up to 0.6.0 wrote.
+/// The heading that the configurations of some existing servers have.
 const RELEASED_HEADING: &str = "# Written by `nuthatch setup`. docs/configuration.md describes the settings.\n";
 /// The attempts to find a random port that is free for both protocols.
 const ATTEMPTS_MAX: usize = 16;

@@ -11,8 +11,6 @@ use protocol::{
 
 /// The reason that the preview gives for an import which the acceptance pins.
 const PINNED_BEFORE: &str = "pinned in the old program";
-const OLD_ORCHESTRATORS: &str =
-    "Orchestrators before 0.7.0 do not see Kopia's pins. If these imports had any, pin them yourself first.\n";
 
 /// The options that accept imported snapshots.
 #[derive(Debug, clap::Args)]
@@ -57,10 +55,8 @@ impl AcceptImportsArgs {
         let pins = keep_requested_pins(&mut preview);
         let pinned = if pins.is_empty() { String::new() } else { format!(", with a pin on {} of them", pins.len()) };
         if !self.yes {
-            // Orchestrators report the requests for pins from the same cluster version on.
-            let caution = if session.operator.supports_replacements().await? { "" } else { OLD_ORCHESTRATORS };
             let next = format!("To let retention apply to {imports}{pinned}, run: {}", command.words("--yes").line());
-            return Ok((preview, format!("This command changed nothing.\n{caution}{next}")));
+            return Ok((preview, format!("This command changed nothing.\n{next}")));
         }
 
         // An owner may pin too, and must not be left with half of an acceptance.

@@ -40,8 +40,8 @@ pub struct SnapshotRetentionArgs {
     /// The client, and then any keep_* fields or time_zone. Default: the client on this machine.
     #[arg(value_name = "CLIENT|FIELD=VALUE")]
     words: Vec<String>,
-    /// The earlier spelling of `nuthatch snapshot release-holds`.
-    #[arg(long, hide = true, group = "decision")]
+    /// Whether the command is `snapshot release-holds`.
+    #[arg(skip)]
     release_holds: bool,
     /// The snapshot whose series `snapshot release-holds` is limited to.
     #[arg(skip)]

@@ -52,7 +52,7 @@ fn healthy(node: &Orchestrator) -> Node {
         records_backed_up: None,
         storages: None,
         has_alert_target: None,
-        acknowledging_voters: None,
+        acknowledging_voters: Some(keyset().orchestrators.iter().map(|node| node.voter).collect()),
         target_ids: None,
         more: Default::default(),
     };

@@ -58,9 +58,10 @@ fn a_move_keeps_every_snapshot() {
     sites.copy(&format!("add far --adopt --endpoint {}", sites.far_location())).well();
     let empty = sites.far_location().replacen("/nuthatch/copy ", "/nuthatch/moved ", 1);
     sites.copy(&format!("add far --adopt --endpoint {empty}")).well();
-    let listed = sites.copy("list --sheet").well();
+    let listed = sites.copy("list").well();
     assert_eq!(listed["copies"][0]["bandwidth"], 50_000_000, "new credentials keep the copy and its settings");
-    assert!(listed["sheet"].as_str().unwrap().contains(&sites.far.said[0]), "{listed}");
+    let sheet = sites.fleet.operator(&["sheet"]).well();
+    assert!(sheet["sheet"].as_str().unwrap().contains(&sites.far.said[0]), "{sheet}");
 
     // A change of the copy starts a round within a second, which must not take the next snapshot along.
     sites.copy("run far").well();

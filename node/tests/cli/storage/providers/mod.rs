@@ -61,7 +61,7 @@ fn backup_prune_and_restore_work_with_all_quirks_at_once() {
     let (fleet, proxy) =
         start(&[Quirk::NoConditional, Quirk::NoAcl, Quirk::ObjectLock, Quirk::Unsorted, Quirk::Region]);
     let added = add(&fleet, &proxy, &[]).well();
-    assert!(added["notes"].to_string().contains("need nuthatch 0.2.0"), "{added}");
+    assert!(added["notes"].to_string().contains("a second time"), "{added}");
     let storage = listed(&fleet);
     assert_eq!(
         (&storage["flags"], &storage["region"]),

@@ -178,7 +178,7 @@ async fn change_name(
     command: &CommandLine,
 ) -> Result<String, PageError> {
     fleet.require_admin_for("rename machines", command).await?;
-    let (before, _) = rename::rename(&fleet.session, &client.enrollment.client.to_string(), name).await?;
+    let before = rename::rename(&fleet.session, &client.enrollment.client.to_string(), name).await?;
     Ok(safe_text(&format!("Renamed {} to {name}.", before.name)))
 }
 

@@ -76,7 +76,7 @@ impl ChosenMachine {
         let Ok((_, policies)) = with_page_timeout(operator.policies()).await else { return false };
         let is_server = match server_grant::find(&policies) {
             Some((server, _)) => server == self.id,
-            // Release 0.7.0 has named both the orchestrator and the client after the host.
+            // Without a grant, the names decide: `setup` names the orchestrator and the client after the host.
             None => with_page_timeout(operator.keyset()).await.is_ok_and(|(_, keyset)| {
                 keyset.orchestrators.iter().any(|orchestrator| orchestrator.name == self.client.enrollment.name)
             }),

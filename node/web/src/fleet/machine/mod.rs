@@ -201,7 +201,7 @@ impl OrderRow {
         let details = details
             .filter(|messages| !messages.trim().is_empty())
             .map(|messages| text::printable(messages.trim()).into_owned());
-        let is_running = run.is_none() && control::orders::is_running(order, client, true, now);
+        let is_running = run.is_none() && control::orders::is_running(order, client, now);
         let is_awaited = is_running || (run.is_none() && now < order.given.plus_secs(ORDER_AWAITED_SECS));
         let badge = match run {
             Some(run) if run.failed.is_some() => StatusBadge::new("critical", "failed"),

@@ -9,7 +9,6 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use control::{
-    health::can_restore_last_good,
     orders::check_restore_path,
     snapshots::{Moment, has_earlier_good_state},
 };
@@ -123,15 +122,9 @@ impl OrderRestorePage {
         let has_hold = has_earlier_good_state(&snapshots);
         let good_snapshots = Moment::LastGood.snapshots(&snapshots);
         let is_after_loss = snapshot.is_none() && has_hold;
-        let has_last_good = can_restore_last_good(health.report.as_ref().map(|(_, report)| report));
-        let by_id = if is_after_loss && !has_last_good {
-            Moment::LastGood.newest_of_each_series(&snapshots).last().copied()
-        } else {
-            snapshot
-        };
-        let address = by_id.map_or_else(|| "latest".into(), |snapshot| snapshot.id.short());
+        let address = snapshot.map_or_else(|| "latest".into(), |snapshot| snapshot.id.short());
         let mut command = CommandLine::new("restore").with_sudo(needs_sudo).arg(address).arg("restored");
-        if is_after_loss && by_id.is_none() {
+        if is_after_loss {
             command = command.option("--at", "last-good");
         }
         // An order cannot name the last good state, and `latest` would restore the damaged files.

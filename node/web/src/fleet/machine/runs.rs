@@ -8,7 +8,7 @@ use axum::{
 };
 use control::{run_history, run_outcome::RunOutcome, snapshots::JobNames};
 use node_admin::{
-    client::runs::{NO_FAILURE_HISTORY_NOTE, explain_outcome, has_error_messages, outcome_name},
+    client::runs::{explain_outcome, has_error_messages, outcome_name},
     order::find_run,
 };
 use node_host::human;
@@ -51,7 +51,6 @@ pub(crate) struct RunsSection {
     charts: Vec<(String, Vec<RunChart>)>,
     recent: Vec<RunRow>,
     earlier: Vec<RunRow>,
-    note: Option<&'static str>,
 }
 
 struct RunRow {
@@ -93,7 +92,7 @@ impl RunsSection {
     /// Returns `None` if there are no runs, or they cannot be listed: the page is useful without them.
     pub(crate) async fn fetch(fleet: &FleetState, page: &PageContext, client: &ClientStatus) -> Option<Self> {
         let id = client.enrollment.client;
-        let (runs, has_failures) = with_page_timeout(fleet.session.operator.runs(id)).await.ok()?;
+        let runs = with_page_timeout(fleet.session.operator.runs(id)).await.ok()?;
         let names = JobNames::of_client(client);
 
         let mut jobs = Vec::new();
@@ -135,7 +134,6 @@ impl RunsSection {
             charts,
             recent,
             earlier,
-            note: (!has_failures).then_some(NO_FAILURE_HISTORY_NOTE),
         })
     }
 }

@@ -195,10 +195,10 @@ pub(crate) fn fleet_headline(
 }
 
 /// Says how many machines are protected, followed by a clause for each group that is late, has a problem or is not
-/// scheduled. `coverage` is `None` if the orchestrators are too old to report health.
+/// scheduled. `coverage` is `None` if the health of a machine is unknown.
 fn coverage_sentence(coverage: Option<FleetCoverage>, machines: &[JudgedMachine<'_>]) -> String {
     let Some(FleetCoverage { protected, total, with_issues, manual, .. }) = coverage else {
-        return "Upgrade the orchestrators to see the health of the machines".into();
+        return "The health of the machines is unknown".into();
     };
     if total == 0 {
         return "No machine is enrolled yet".into();

@@ -66,7 +66,7 @@ struct StoragePage {
     issues: Vec<IssueView>,
     gauge: Option<SpaceGauge>,
     commands: Vec<(&'static str, CommandLine)>,
-    /// `None` if the orchestrators are too old to make copies.
+    /// `None` if the copies could not be listed.
     copies: Option<Vec<CopyRow>>,
     /// The label, the value and the caption of each figure.
     figures: Vec<(&'static str, String, String)>,

@@ -2,7 +2,7 @@
 
 use protocol::{
     record::{ReleasedHolds, Selector, StorageFlag},
-    replicated::{ClientReport, Extent, TreeSize, cluster_version},
+    replicated::{ClientReport, Extent, TreeSize},
 };
 
 use super::*;
@@ -176,18 +176,14 @@ fn backups_displace_neither_the_last_import_nor_an_unfinished_one() {
 }
 
 #[test]
-fn backups_displace_imports_only_once_every_orchestrator_expects_that() {
+fn backups_displace_accepted_imports() {
     let mut site = Site { ledger: enrolled(1), records: records(&["keep_daily=2", "retention_holds=false"]) };
-    raise_to(&mut site.ledger, cluster_version::REWRITES - 1);
+    raise(&mut site.ledger);
     accept(&mut site.records, EVERY_LEASE);
     for is_import in [true, true, false, false] {
         site.wait(1);
         site.commit(Backup { original: is_import.then_some(site.now()), ..BACKUP });
     }
-    assert!(site.expiring().is_empty());
-
-    raise(&mut site.ledger);
-    // That command is dated in the past, so the clock has to catch up again.
     site.wait(1);
     assert_eq!(site.expiring(), [1]);
 }

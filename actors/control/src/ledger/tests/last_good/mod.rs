@@ -193,21 +193,16 @@ impl Desk {
 
 #[test]
 fn the_advice_leads_to_the_files_of_both_held_jobs() {
-    for version in ["0.8.0", "0.7.0"] {
-        let (mut desk, [main, shop]) = Desk::with_history(version, calm(90), calm(90));
-        desk.back_up("main", encrypted(90));
-        desk.back_up("shop", encrypted(90));
-        assert_eq!(desk.last_good(), [main, shop]);
+    let (mut desk, [main, shop]) = Desk::with_history("0.8.0", calm(90), calm(90));
+    desk.back_up("main", encrypted(90));
+    desk.back_up("shop", encrypted(90));
+    assert_eq!(desk.last_good(), [main, shop]);
 
-        let HealthIssue { text, advice, .. } = desk.issue().unwrap();
-        assert!(text.contains(&main.short()) && text.contains(&format!("{} (job shop)", shop.short())), "{text}");
-        let expected = if version == "0.8.0" {
-            format!("--at last-good` on it. It will restore {} (job main), {} (job shop).", main.short(), shop.short())
-        } else {
-            format!("`nuthatch restore {} restored` on it. Also restore {} (job shop)", main.short(), shop.short())
-        };
-        assert!(advice.contains(&expected), "{advice}");
-    }
+    let HealthIssue { text, advice, .. } = desk.issue().unwrap();
+    assert!(text.contains(&main.short()) && text.contains(&format!("{} (job shop)", shop.short())), "{text}");
+    let expected =
+        format!("--at last-good` on it. It will restore {} (job main), {} (job shop).", main.short(), shop.short());
+    assert!(advice.contains(&expected), "{advice}");
 }
 
 #[test]
@@ -251,7 +246,7 @@ fn a_disk_whose_files_have_moved_is_not_held() {
 
 #[test]
 fn no_advice_leads_to_files_that_were_encrypted_and_then_deleted() {
-    let (mut desk, [main, shop]) = Desk::with_history("0.7.0", calm(90), calm(3));
+    let (mut desk, [main, shop]) = Desk::with_history("0.8.0", calm(90), calm(3));
     let attacked = desk.back_up("main", encrypted(90));
     desk.back_up("main", Backup { lost: 90, ..calm(1) });
     assert!(desk.listing().iter().any(|snapshot| snapshot.id == attacked && snapshot.is_held()));

@@ -1,6 +1,6 @@
-//! Checks the first backup of a series under the default exclusions of release 0.4.0.
+//! Checks the first backup of a series that began under the former default exclusions.
 //!
-//! Those exclusions can remove most of a series, which retention would take for a loss. This backup therefore counts
+//! Today's exclusions can remove most of a series, which retention would take for a loss. This backup therefore counts
 //! the files that they newly exclude. If those and the stored files add up to about the previous backup, nothing was
 //! lost, and the commit says so with `Coverage::CORRECTED_DEFAULTS`. Every later commit of the series repeats that.
 

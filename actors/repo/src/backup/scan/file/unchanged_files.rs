@@ -31,7 +31,7 @@ pub enum ReuseReason {
 }
 
 /// Whether a file's size and times match the entry. The device number is ignored, because on many file systems it
-/// changes with every boot. An entry from before 0.4.0 has no USN and may be stale, so it matches no file that has one.
+/// changes with every boot. An entry without a USN may be stale, so it matches no file that has one.
 pub fn has_same_version(entry: &Entry, metadata: &Metadata) -> bool {
     !entry.unsettled && entry.is_fully_understood() && is_file(entry) && has_same_len_and_times(entry, metadata)
 }

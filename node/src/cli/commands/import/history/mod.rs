@@ -21,7 +21,7 @@ use node_session::{
     render::run_result::report_file_errors,
     terminal::output::{CommandOutput, print_stderr},
 };
-use protocol::{limits, replicated::cluster_version, time::UnixMillis};
+use protocol::{limits, time::UnixMillis};
 use repo::{BackupOutcome, CancellationToken, EntrySource, ImportOrigin};
 
 use self::plan::{ImportState, PlannedImport};
@@ -234,7 +234,6 @@ impl HistoryImporter<'_> {
     }
 
     async fn plan(&mut self) -> Result<Vec<PlannedImport>, CliError> {
-        self.client.link().require_cluster_version(&*self.env.clock, cluster_version::HISTORY, "an import").await?;
         let listed = self.history.list(&self.env).await?;
         self.series_groups = series::SeriesGroups::of(&listed);
         let selected = plan::select_snapshots(listed, self.args)?;

@@ -40,7 +40,7 @@ pub enum ImportState {
 pub struct EarlierImport {
     pub id: SnapshotId,
     pub stats: BackupStats,
-    /// Whether its export was compared with a listing, which releases before 0.3.0 did not do.
+    /// Whether its export was compared with a listing, which old imports were not.
     pub was_compared: bool,
     /// Whether a rewrite has removed files from it.
     pub is_rewritten: bool,

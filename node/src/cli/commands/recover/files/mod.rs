@@ -127,7 +127,7 @@ impl<'a> RecoveryRestore<'a> {
     async fn begin_or_continue(&mut self) -> Result<(), CliError> {
         let requested = self.options.overwrite;
         let now = self.env.clock.now();
-        // The clock of a rescue system may go back with a reboot. Release 0.4.0 recorded no time.
+        // The clock of a rescue system may go back with a reboot. An old record has no time.
         let began = self.resume.began.map(|began| began.min(now)).or(self.resume.was_free.then_some(now));
         if requested == OverwritePolicy::Refuse && !self.resume.was_free {
             self.refuse_collisions().await?;
