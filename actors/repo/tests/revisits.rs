@@ -314,9 +314,96 @@ async fn busy_logs_cause_no_further_round() {
         program.append("/src/a/deep/file", b"line\n");
         program.append("/src/z/stays", b"line\n");
     });
-    let before = world.files.listings();
+    let before = world.files.opens();
     assert_eq!(problem_paths(&world.backup(&["/src"]).await), [""; 0]);
-    assert_eq!(world.files.listings() - before, 8 + 1);
+    // A file that grows gets three attempts in one round.
+    assert_eq!(world.files.opens() - before, 2 * 3);
+}
+
+#[tokio::test]
+async fn log_that_was_emptied_into_a_nearby_file_and_has_grown_again_is_no_log() {
+    let mut world = world();
+    world.files.write("/src/a/table", "old");
+    world.backup(&["/src"]).await;
+    run_halfway(&world, |program| {
+        program.write("/src/a/table", "new");
+        program.write("/src/z/stays", "the records after the checkpoint");
+    });
+    assert_eq!(problem_paths(&world.backup(&["/src"]).await), [""; 0]);
+    assert_eq!(restored(&world).await, contents(&world.files, "/src"));
+}
+
+#[tokio::test]
+async fn busy_log_beside_a_directory_that_only_gains_files_is_no_problem() {
+    let mut world = world();
+    run_program(&world, |program, call, _, _| {
+        program.append("/src/z/stays", b"line\n");
+        if call % 10 == 0 && call < 4000 {
+            program.write(&format!("/src/z/deep/upload{call}"), "data");
+        }
+    });
+    assert_eq!(problem_paths(&world.backup(&["/src"]).await), [""; 0]);
+}
+
+#[tokio::test]
+async fn data_that_leaves_for_a_directory_that_has_settled_is_stored() {
+    for flush_at_listing in 8..14 {
+        let mut world = world();
+        let listings = AtomicUsize::new(0);
+        // The files that come and go keep `/src/z/deep` from settling until its flush.
+        run_program(&world, move |program, call, method, path| {
+            if call == 0 {
+                program.write("/src/a/deep/first", "makes the directory active");
+            }
+            if (method, path) != ("names", Path::new("/src/z/deep")) {
+                return;
+            }
+            let listing = listings.fetch_add(1, Ordering::SeqCst);
+            if listing < 2 * flush_at_listing {
+                program.write(&format!("/src/z/deep/record{listing}"), "data");
+            } else if listing == 2 * flush_at_listing {
+                program.write("/src/a/deep/segment", "has the data of the log");
+                program.delete("/src/z/deep/two");
+            }
+        });
+        assert_eq!(problem_paths(&world.backup(&["/src"]).await), [""; 0]);
+        assert_eq!(restored(&world).await, contents(&world.files, "/src"), "{flush_at_listing}");
+    }
+}
+
+#[tokio::test]
+async fn file_that_keeps_an_earlier_version_is_reported_if_its_journal_is_emptied() {
+    let mut world = world();
+    world.files.write("/src/a/wal", "records");
+    let has_begun = Mutex::new(false);
+    run_program(&world, move |program, call, _, path| {
+        let mut has_begun = has_begun.lock().unwrap();
+        if !*has_begun && path.starts_with("/src/m") {
+            *has_begun = true;
+            program.write("/src/a/wal", "");
+            program.delete("/src/z/stays");
+        }
+        if *has_begun {
+            program.write("/src/a/deep/file", format!("{call:9}"));
+        }
+    });
+    assert_eq!(problem_paths(&world.backup(&["/src"]).await), ["/src/a/deep"]);
+}
+
+#[tokio::test]
+async fn long_files_with_the_inode_numbers_of_an_earlier_mount_are_unchanged_in_each_round() {
+    let mut world = world();
+    for name in ["film1", "film2", "film3"] {
+        world.files.write_sparse(format!("/src/z/{name}"), 200 << 20, &[]);
+    }
+    world.backup(&["/src"]).await;
+    world.files.renumber_files(true);
+    run_program(&world, |program, call, _, _| {
+        if call % 10 == 0 && call < 400 {
+            program.write(&format!("/src/z/new{call}"), "data");
+        }
+    });
+    assert_eq!(problem_paths(&world.backup(&["/src"]).await), [""; 0]);
 }
 
 #[tokio::test]
@@ -338,6 +425,8 @@ async fn mapped_file_is_torn_only_if_its_writer_never_pauses() {
         let program = Program { files: world.files.clone(), clock: world.clock.clone() };
         program.write("/src/z/stays", [0; 8]);
         world.files.map("/src/z/stays", true);
+        // Its other name is outside the sources.
+        world.files.change("/src/z/stays", |metadata| metadata.links = 2);
         world.clock.advance_ms(10_000);
         run_program(&world, move |program, call, _, _| {
             if call < writes {
@@ -384,6 +473,8 @@ impl Files for WithOnlineCopy {
     }
     fn end_online_copies(&self) -> OnlineCopyEnd {
         self.0.write("/src/a/label", "ended");
+        self.0.write("/src/a/table", "after the end");
+        self.0.delete("/src/a/dropped");
         self.0.write("/src/a/deep/late", "after the end");
         OnlineCopyEnd { revisit: vec!["/src/a".into()], problems: Vec::new() }
     }
@@ -394,6 +485,8 @@ async fn online_copy_is_read_once_and_then_gets_its_last_files() {
     let mut world = world();
     let program = Program { files: world.files.clone(), clock: world.clock.clone() };
     world.context.files = Arc::new(WithOnlineCopy(program));
+    world.files.write("/src/a/table", "before");
+    world.files.write("/src/a/dropped", "before");
     run_program(&world, |program, call, _, _| {
         program.write("/src/a/deep/file", format!("{call:9}"));
         if call == 0 {
@@ -403,6 +496,7 @@ async fn online_copy_is_read_once_and_then_gets_its_last_files() {
     assert_eq!(problem_paths(&world.backup(&["/src"]).await), [""; 0]);
     let restored = restored(&world).await;
     assert!(restored.contains_key(Path::new("a/label")) && !restored.contains_key(Path::new("a/deep/late")));
+    assert_eq!([&restored[Path::new("a/table")], &restored[Path::new("a/dropped")]], [b"before"; 2]);
 }
 
 #[tokio::test]

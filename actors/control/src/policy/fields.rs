@@ -221,7 +221,8 @@ fields! {
     /// Patterns of files that every backup reads, even if their size and times are unchanged. * means all files.
     Path always_read: Vec<String> = list(parse::pattern, []) since "0.4.0";
     /// Patterns of files that are not reported if they change while they are read. They may be unusable after a restore.
-    Path allow_inconsistent: Vec<String> = list(parse::pattern, []) since "0.4.0";
+    /// The default is the journal of systemd, which tolerates that.
+    Path allow_inconsistent: Vec<String> = list(parse::pattern, ["/var/log/journal"]) since "0.4.0";
     /// The name of the storage to back up to. With default, the domain's storage is used.
     Machine storage: Option<String> = one(parse::storage, ["default"]);
     /// When to back up: daily, 02:00, every 4h, mon..fri 12:30, cron 0 2 * * *, or manual. Separate several with

@@ -378,8 +378,8 @@ pub const UNFINISHED_DIRECTORY_MODE: u32 = 0o1700;
 /// The work that is left to a walk when the online copies have ended.
 #[derive(Debug, Default)]
 pub struct OnlineCopyEnd {
-    /// The directories that must be listed once more. The walk reads their new and changed files and their new
-    /// subdirectories, and keeps their other subdirectories as they were read.
+    /// The directories that must be listed once more. The walk adds their new names, and keeps the others as they
+    /// were read, because a later version might be newer than the program's log.
     pub revisit: Vec<PathBuf>,
     /// The paths whose copy is not consistent, each with the reason of its problem.
     pub problems: Vec<(PathBuf, String)>,

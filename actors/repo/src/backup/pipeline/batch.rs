@@ -119,6 +119,10 @@ impl EntryTotals {
         }
     }
 
+    pub fn files(&self) -> u32 {
+        self.files
+    }
+
     pub fn add(&mut self, other: Self) {
         self.files = self.files.saturating_add(other.files);
         self.unchanged_files = self.unchanged_files.saturating_add(other.unchanged_files);

@@ -10,7 +10,7 @@ use std::{io, sync::Arc};
 
 use env::{
     Files,
-    files::{Directory, Metadata, Name, Xattr, is_cloud_only},
+    files::{Directory, Metadata, Name, Xattr},
 };
 use protocol::{
     codec::blob::Blob,
@@ -23,8 +23,8 @@ use protocol::{
 
 use self::frame::{PendingNames, ScanFrame};
 use super::{
-    ParentNodeRequest, WalkStep, describe_io_error, file::unchanged_files::has_same_version, is_directory,
-    output::report::WalkReport, prefetch::latency::LatencyScore,
+    ParentNodeRequest, WalkStep, file::unchanged_files::has_same_version, is_directory, output::report::WalkReport,
+    prefetch::latency::LatencyScore,
 };
 use crate::{
     backup::{
@@ -242,16 +242,6 @@ impl DirectoryStack {
             Ok(current_dir.stat_cached(Name::last_of(path)?)?.device != current_dir.metadata()?.device)
         };
         has_other_device().unwrap_or(false)
-    }
-
-    /// Describes the error of an entry, unless that entry was deleted or is cloud-only.
-    pub fn reason_if_unreadable(&self, path: &Path, error: &io::Error) -> Option<String> {
-        match error.kind() {
-            // An entry can exist and yet not be found when it is opened, as with a failed automount.
-            io::ErrorKind::NotFound => self.stat_path(path).is_ok().then(|| CANNOT_BE_OPENED.into()),
-            _ if is_cloud_only(error) => None,
-            _ => Some(describe_io_error(error)),
-        }
     }
 
     /// Those of the names that the current directory goes on listing, although they cannot be looked up.

@@ -36,12 +36,7 @@ pub fn has_same_version(entry: &Entry, metadata: &Metadata) -> bool {
     !entry.unsettled && entry.is_fully_understood() && is_file(entry) && has_same_len_and_times(entry, metadata)
 }
 
-/// Whether an entry that this backup has stored is of the same inode, whose size and times have not changed.
-pub fn has_same_times(entry: &Entry, metadata: &Metadata) -> bool {
-    entry.attributes.inode == metadata.inode && has_same_len_and_times(entry, metadata)
-}
-
-fn has_same_len_and_times(entry: &Entry, metadata: &Metadata) -> bool {
+pub fn has_same_len_and_times(entry: &Entry, metadata: &Metadata) -> bool {
     !matches!(entry.what, EntryContent::File { len, .. } if len != metadata.len)
         && entry.attributes.mtime == metadata.mtime
         && entry.attributes.ctime == metadata.ctime

@@ -19,7 +19,7 @@ pub struct Activity {
     pub has_lost_name: bool,
     pub has_late_names: bool,
     pub has_late_removal: bool,
-    /// A file that the previous round has too changed late, or is stale.
+    /// A file that the previous round has too changed late, or is stale. Logs count only where names are lost.
     pub has_late_file: bool,
     /// Names came or went between the listing and the verification.
     pub has_changed_names: bool,

@@ -56,11 +56,14 @@ impl MissingEntries {
         }
     }
 
-    /// Sets what the round has stored against what it has dropped. A move may show in either order.
-    pub fn end_round(&mut self) {
+    /// Sets what the round has stored against what it has dropped. A move may show in either order. Returns whether
+    /// an entry has gone missing.
+    pub fn end_round(&mut self) -> bool {
+        let mut has_lost_entry = false;
         let stored = std::mem::take(&mut self.stored_in_round);
         for Identity(keys) in std::mem::take(&mut self.dropped_in_round) {
             let is_stored = keys.iter().any(|key| stored.contains(key));
+            has_lost_entry |= !is_stored;
             let is_restless = keys.iter().any(|key| self.searches_left.contains_key(key));
             let searches = if is_restless { SEARCHES_FOR_RESTLESS } else { 1 };
             self.searches_left.extend(keys.map(|key| (key, if is_stored { 0 } else { searches })));
@@ -68,6 +71,7 @@ impl MissingEntries {
         for key in stored {
             self.searches_left.entry(key).and_modify(|searches| *searches = 0);
         }
+        has_lost_entry
     }
 
     pub fn is_empty(&self) -> bool {

@@ -35,7 +35,7 @@ use tokio::sync::oneshot;
 use self::{
     activity::{Activity, neighbourhoods},
     missing::MissingEntries,
-    recheck::Recheck,
+    recheck::{Finding, Recheck},
     schedule::RoundSchedule,
     tree::{DirectoryId, WalkedTree},
     visit::DirectoryVisit,
@@ -87,6 +87,10 @@ pub struct Revisits {
     visited: BTreeSet<DirectoryId>,
     /// The directories that were still changing when their rounds ran out.
     unsettled: BTreeSet<DirectoryId>,
+    /// The directories in which the last recheck has found missing entries.
+    arrivals: Vec<DirectoryId>,
+    /// The last round in which an old entry has gone missing while the neighbourhoods were judged apart, or 0.
+    last_unlinked_loss: u32,
     /// Whether a change has come since the last recheck.
     needs_recheck: bool,
     /// Whether data may have moved, so that files can have changed without their directories.
@@ -110,6 +114,8 @@ impl Revisits {
             route: BTreeSet::new(),
             visited: BTreeSet::new(),
             unsettled: BTreeSet::new(),
+            arrivals: Vec::new(),
+            last_unlinked_loss: 0,
             needs_recheck: false,
             may_have_moved_data: false,
         }
@@ -141,6 +147,14 @@ impl Revisits {
         has_changed_since(metadata, self.round_started_at, &*self.clock)
     }
 
+    pub fn is_changing_now(&self, metadata: &Metadata) -> bool {
+        has_changed_since(metadata, self.clock.now(), &*self.clock)
+    }
+
+    pub fn was_created_during_backup(&self, metadata: &Metadata) -> bool {
+        metadata.birth.is_some_and(|birth| unix_millis(birth) > i128::from(self.backup_started_at.0))
+    }
+
     /// Whether an entry existed when the backup began. Without a birth time, it may have.
     pub fn is_older_than_backup(&self, entry: &Entry) -> bool {
         entry.attributes.birth.is_none_or(|birth| unix_millis(birth) <= i128::from(self.backup_started_at.0))
@@ -164,7 +178,7 @@ impl Revisits {
 
     /// Records the visit of a directory that has changed, so that the end of the round verifies it.
     pub fn add_active(&mut self, id: DirectoryId, visit: DirectoryVisit) {
-        self.active.insert(id, visit);
+        self.active.insert(id, DirectoryVisit { round: self.schedule.round(), ..visit });
         self.visited.insert(id);
     }
 
@@ -186,14 +200,25 @@ impl Revisits {
     /// also reads `requested`, whether or not they have changed.
     pub fn end_round(&mut self, requested: &[PathBuf], progress: &RunProgress) {
         self.schedule.end_round();
-        self.missing.end_round();
+        if self.missing.end_round() && !self.schedule.links_all_directories() {
+            self.last_unlinked_loss = self.schedule.round();
+        }
         // A directory that the round has not come to has gone.
         for id in std::mem::take(&mut self.pending) {
             self.active.remove(&id);
         }
 
+        let visited = Vec::from_iter(std::mem::take(&mut self.visited));
+        for group in neighbourhoods(&self.tree, &visited) {
+            let has_given_up_data =
+                group.iter().filter_map(|id| self.active.get(id)).any(DirectoryVisit::has_given_up_data);
+            for id in group {
+                self.active.entry(id).and_modify(|visit| visit.mark_outdated_entries(has_given_up_data));
+            }
+        }
+
         let mut activities = BTreeMap::new();
-        for id in std::mem::take(&mut self.visited) {
+        for id in visited {
             let Some(mut visit) = self.active.remove(&id) else { continue };
             let path = self.tree.path_of(id);
             progress.record_access(Some(&path));
@@ -283,34 +308,38 @@ impl Revisits {
             return BetweenRounds::Continue;
         }
 
+        // The rechecks have run out while entries kept moving.
+        if !self.missing.is_empty() {
+            self.unsettled.extend(self.arrivals.iter().filter(|id| self.active.contains_key(id)));
+        }
         self.phase = Phase::Idle;
         self.active.clear();
         BetweenRounds::Finish(self.unsettled.iter().map(|id| self.tree.path_of(*id)).collect())
     }
 
     /// Makes the directories that a recheck has found pending, with the active ones that must match them.
-    fn add_found(&mut self, found: BTreeSet<DirectoryId>) {
+    fn add_found(&mut self, found: BTreeMap<DirectoryId, Finding>) {
+        // A directory that has only received a missing entry is read alone. With the one that the entry came from, a
+        // program that keeps moving files would prolong the backup without end.
+        self.arrivals = found.iter().filter(|(_, finding)| **finding == Finding::Arrival).map(|(id, _)| *id).collect();
         if found.is_empty() {
             return;
         }
         self.may_have_moved_data = true;
-        // A settled directory that has received a missing entry is read alone. With the one that the entry came from,
-        // a program that keeps moving files would prolong the backup without end.
-        let was_quiet = |id: &DirectoryId| !self.active.get(id).is_some_and(|visit| visit.is_complete);
-        let newly_active: BTreeSet<DirectoryId> = found.iter().copied().filter(was_quiet).collect();
+        let is_changed = |id: &DirectoryId| found.get(id) == Some(&Finding::Changed);
         let mut candidates: BTreeSet<DirectoryId> = self.active.keys().copied().collect();
         candidates.retain(|id| !self.unsettled.contains(id));
-        candidates.extend(&newly_active);
+        candidates.extend(found.keys().copied().filter(is_changed));
         let candidates = Vec::from_iter(candidates);
 
         let is_linked = self.schedule.links_all_directories();
         let groups = if is_linked { vec![candidates] } else { neighbourhoods(&self.tree, &candidates) };
         for group in groups {
-            if group.iter().any(|id| newly_active.contains(id)) {
+            if group.iter().any(is_changed) {
                 self.pending.extend(group);
             }
         }
-        self.pending.extend(found);
+        self.pending.extend(found.keys());
     }
 
     /// Waits until the assembly has finished the last round's tree, and then gives busy programs time to pause.

@@ -2,7 +2,12 @@
 //!
 //! Invariant: it opens only what the walk has listed, by one name at a time, so it touches no excluded mount.
 
-use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
 
 use env::files::{Directory, Kind, Name};
 use protocol::path::{OsStrExt as _, PathBuf};
@@ -11,8 +16,22 @@ use super::{
     Revisits,
     missing::Identity,
     tree::{DirectoryId, Stamp},
+    visit::DirectoryVisit,
 };
 use crate::progress::RunProgress;
+
+/// The files beside active directories that a recheck examines in any case. It is small, because a log makes its
+/// directory active.
+const NEARBY_FILES_MAX: u32 = 1000;
+
+/// The reason why a directory must be read again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Finding {
+    /// It has changed, and must match its neighbours.
+    Changed,
+    /// It has a missing entry.
+    Arrival,
+}
 
 /// A search that is under way. It can pause after each directory.
 pub struct Recheck {
@@ -20,11 +39,14 @@ pub struct Recheck {
     finds_changes: bool,
     /// The monotonic time until which it examines each file too. That bounds its cost on a slow file system.
     examines_files_until: Option<Duration>,
+    /// The active directories and their parents. Their files and those of their subdirectories are nearby.
+    centres: BTreeSet<DirectoryId>,
+    nearby_files_left: u32,
     /// Whether it looks for the missing entries.
     finds_missing: bool,
     open_directories: Vec<OpenDirectory>,
     path: PathBuf,
-    pub found: BTreeSet<DirectoryId>,
+    pub found: BTreeMap<DirectoryId, Finding>,
 }
 
 struct OpenDirectory {
@@ -39,17 +61,20 @@ impl Recheck {
         let mut recheck = Self {
             finds_changes,
             examines_files_until,
+            centres: revisits.active.keys().flat_map(|id| [*id, revisits.tree.get(*id).parent]).collect(),
+            nearby_files_left: NEARBY_FILES_MAX,
             finds_missing: !revisits.missing.is_empty(),
             open_directories: Vec::new(),
             path: "/".into(),
-            found: BTreeSet::new(),
+            found: BTreeMap::new(),
         };
         let is_listed = revisits.tree.get(DirectoryId::ROOT).stamp.is_some();
         let directory = is_listed.then(|| revisits.files.directory(&recheck.path).ok()).flatten();
         if let Some(root) = &directory
-            && recheck.has_changed(revisits, DirectoryId::ROOT, &**root).unwrap_or(true)
+            && let Some(finding) =
+                recheck.examine(revisits, DirectoryId::ROOT, &**root).unwrap_or(Some(Finding::Changed))
         {
-            recheck.found.insert(DirectoryId::ROOT);
+            recheck.found.insert(DirectoryId::ROOT, finding);
         }
         recheck.open_directories.push(OpenDirectory { id: DirectoryId::ROOT, next_child: 0, directory });
         recheck
@@ -81,7 +106,7 @@ impl Recheck {
             Err(_) => {
                 let may_count = self.finds_changes && revisits.tree.get(parent_id).stamp.is_some();
                 if may_count && !revisits.active.contains_key(&id) && revisits.matters(&self.path) {
-                    self.found.insert(parent_id);
+                    self.found.insert(parent_id, Finding::Changed);
                 }
                 self.path.pop();
             }
@@ -98,45 +123,74 @@ impl Recheck {
     ) -> io::Result<Option<Arc<dyn Directory>>> {
         let walked = revisits.tree.get(id);
         let name = Name::new(walked.name())?;
-        let is_plain_leaf =
-            walked.children.is_empty() && self.examines_files_until.is_none() && !revisits.active.contains_key(&id);
+        let is_plain_leaf = walked.children.is_empty()
+            && self.examines_files_until.is_none()
+            && !self.is_nearby(revisits, id)
+            && !revisits.active.contains_key(&id);
         if is_plain_leaf && walked.stamp == Some(Stamp::of(&parent_dir.stat(name)?)) {
             return Ok(None);
         }
         let directory = parent_dir.directory(name)?;
-        if self.has_changed(revisits, id, &*directory)? {
-            self.found.insert(id);
+        if let Some(finding) = self.examine(revisits, id, &*directory)? {
+            self.found.insert(id, finding);
         }
         Ok(Some(directory))
     }
 
-    /// Whether the walk must go through the directory at `self.path` again.
-    fn has_changed(&mut self, revisits: &mut Revisits, id: DirectoryId, directory: &dyn Directory) -> io::Result<bool> {
+    /// Whether the files of a directory are examined because it is beside an active one. A file that seems to be a log
+    /// may have been emptied into them, and have grown again since.
+    fn is_nearby(&self, revisits: &Revisits, id: DirectoryId) -> bool {
+        let walked = revisits.tree.get(id);
+        (1..=self.nearby_files_left).contains(&walked.totals.files())
+            && (self.centres.contains(&id) || self.centres.contains(&walked.parent))
+    }
+
+    /// Says whether the walk must go through the directory at `self.path` again.
+    fn examine(
+        &mut self,
+        revisits: &mut Revisits,
+        id: DirectoryId,
+        directory: &dyn Directory,
+    ) -> io::Result<Option<Finding>> {
         if directory.is_in_snapshot() {
-            return Ok(false);
+            return Ok(None);
         }
         let has_other_stamp = revisits.tree.get(id).stamp != Some(Stamp::of(&directory.metadata()?));
         let visit = revisits.active.get(&id);
-        // A directory that has settled stays as it is stored, however it goes on.
-        let counts_changes = self.finds_changes && !visit.is_some_and(|visit| visit.is_complete);
-        if counts_changes && has_other_stamp && revisits.matters_inside(&self.path) {
-            return Ok(true);
+        // A directory that has settled stays as it is stored, unless another may have passed data to it since.
+        let settled_visit = visit.filter(|visit| visit.is_complete);
+        let may_have_gained = |visit: &DirectoryVisit| {
+            visit.round < revisits.last_unlinked_loss
+                || visit.round == revisits.last_unlinked_loss && !visit.has_dropped_old_name
+        };
+        let is_changed = self.finds_changes
+            && has_other_stamp
+            && settled_visit.is_none_or(may_have_gained)
+            && !revisits.unsettled.contains(&id)
+            && revisits.matters_inside(&self.path);
+        if is_changed {
+            return Ok(Some(Finding::Changed));
         }
 
         self.examines_files_until.take_if(|deadline| revisits.clock.monotonic() > *deadline);
-        let examines_files = counts_changes && self.examines_files_until.is_some();
+        let may_examine_files = self.finds_changes && settled_visit.is_none();
+        let is_nearby = may_examine_files && self.is_nearby(revisits, id);
+        if is_nearby {
+            self.nearby_files_left -= revisits.tree.get(id).totals.files();
+        }
+        let examines_files = is_nearby || may_examine_files && self.examines_files_until.is_some();
         let may_have_missing = self.finds_missing && (has_other_stamp || visit.is_some());
         if !examines_files && !may_have_missing {
-            return Ok(false);
+            return Ok(None);
         }
 
         let mut names = directory.names()?;
         names.sort();
-        let is_unknown = |name: &&_| {
-            !visit.is_some_and(|visit| visit.has_name(name)) && revisits.tree.child(id, name.as_bytes()).is_none()
-        };
-        let unknown_names: Vec<_> = names.iter().filter(is_unknown).collect();
-        for name in unknown_names {
+        for name in names.iter() {
+            if visit.is_some_and(|visit| visit.has_skipped(name)) || revisits.tree.child(id, name.as_bytes()).is_some()
+            {
+                continue;
+            }
             let entry_name = Name::new(name)?;
             // An unknown directory may be an excluded mount.
             let stat_result = if names.may_be_directory(name) {
@@ -145,18 +199,26 @@ impl Recheck {
                 directory.stat(entry_name)
             };
             let Ok(metadata) = stat_result else { continue };
+            if visit.and_then(|visit| visit.reading_of(name)).is_some_and(|reading| reading.inode == metadata.inode) {
+                continue;
+            }
+
             let is_recent = revisits.has_changed_during_backup(&metadata);
-            let is_found = if metadata.kind == Kind::Directory {
-                // A missing entry may be anywhere in a new directory.
-                may_have_missing && (is_recent || revisits.missing.recognize(Identity::of_metadata(&metadata)))
+            let is_directory = metadata.kind == Kind::Directory;
+            // A missing entry may be anywhere in a new directory.
+            let finding = if may_have_missing
+                && (revisits.missing.recognize(Identity::of_metadata(&metadata)) || is_directory && is_recent)
+            {
+                Finding::Arrival
+            } else if examines_files && is_recent && !is_directory {
+                Finding::Changed
             } else {
-                examines_files && is_recent
-                    || may_have_missing && revisits.missing.recognize(Identity::of_metadata(&metadata))
+                continue;
             };
-            if is_found && revisits.matters(&self.path.join(name)) {
-                return Ok(true);
+            if revisits.matters(&self.path.join(name)) {
+                return Ok(Some(finding));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 }

@@ -8,7 +8,7 @@ use std::{
 use env::files::{Directory, Kind, Metadata, Name, Names};
 use protocol::{
     codec::blob::Blob,
-    path::{OsStr, OsStrExt as _, Path},
+    path::{OsStr, Path},
 };
 
 use super::{activity::Activity, tree::Stamp};
@@ -95,6 +95,12 @@ pub struct DirectoryVisit {
     /// Whether it lacks a name of the previous round, and whether that entry is older than the backup.
     pub has_dropped_name: bool,
     pub has_dropped_old_name: bool,
+    /// Whether it has lost a name in this visit or an earlier one.
+    pub has_ever_lost_name: bool,
+    /// Whether a file has replaced its version of the previous round, other than by growing.
+    pub has_rewritten_file: bool,
+    /// The round that has made the visit.
+    pub round: u32,
 }
 
 impl DirectoryVisit {
@@ -103,12 +109,17 @@ impl DirectoryVisit {
         self.has_late_stamp || self.has_vanished_name || !self.entries.is_empty()
     }
 
-    /// Marks the stale entries that may have taken over data from a name that the snapshot no longer has.
-    pub fn mark_outdated_entries(&mut self) {
+    /// Whether data that the previous round has stored may have left it.
+    pub fn has_given_up_data(&self) -> bool {
+        self.has_dropped_name || self.has_rewritten_file
+    }
+
+    /// Marks the stale entries that may have taken over data which the snapshot no longer has.
+    pub fn mark_outdated_entries(&mut self, has_neighbourhood_given_up_data: bool) {
         for reading in self.entries.values_mut().filter(|reading| reading.is_stale) {
             // Temporary files come and go beside logs and databases, without passing data to them.
-            reading.is_outdated |=
-                self.has_dropped_old_name || self.has_dropped_name && reading.pattern == WritePattern::Rewritten;
+            let is_rewritten = reading.pattern == WritePattern::Rewritten;
+            reading.is_outdated |= self.has_dropped_old_name || is_rewritten && has_neighbourhood_given_up_data;
         }
     }
 
@@ -172,7 +183,9 @@ impl DirectoryVisit {
             activity.has_outdated_file |= reading.is_outdated;
             activity.has_stale_file |= reading.is_stale && pattern == WritePattern::Rewritten;
             activity.has_changed_file |= reading.has_changed || reading.is_stale;
-            activity.has_late_file |= reading.is_stale || reading.is_late && !reading.is_new;
+            // Where files are deleted, one that grows may be the manifest that names their successors.
+            let may_name_files = pattern == WritePattern::Rewritten || self.has_ever_lost_name;
+            activity.has_late_file |= may_name_files && (reading.is_stale || reading.is_late && !reading.is_new);
             if reading.has_changed || reading.is_late || reading.is_stale {
                 let known = busy_files.entry(database.unwrap_or_else(|| name.clone())).or_insert(pattern);
                 *known = pattern.max(*known);
@@ -208,9 +221,12 @@ impl DirectoryVisit {
         added.chain(removed).filter(is_included).map(paths::to_blob).collect()
     }
 
-    /// Whether the visit has met a name.
-    pub fn has_name(&self, name: &OsStr) -> bool {
-        self.listing.as_ref().is_some_and(|listing| listing.names.contains(name))
-            || self.entries.contains_key(&Blob(name.as_bytes().to_vec()))
+    /// Whether the visit has met a name, and has not stored it as a file.
+    pub fn has_skipped(&self, name: &OsStr) -> bool {
+        self.listing.as_ref().is_some_and(|listing| listing.names.contains(name)) && self.reading_of(name).is_none()
+    }
+
+    pub fn reading_of(&self, name: &OsStr) -> Option<&EntryReading> {
+        self.entries.get(&paths::to_blob(name))
     }
 }

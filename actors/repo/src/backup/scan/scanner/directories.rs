@@ -209,7 +209,7 @@ impl SourceScanner {
             return self.coverage.report_missing_sources(sources, &error.to_string(), &mut self.report);
         }
 
-        if let Some(reason) = self.stack.reason_if_unreadable(&path, error)
+        if let Some(reason) = self.reason_if_unreadable(&path, error)
             && self.try_keep_previous_directory(&path, &source_tree, &parent_entries, &reason)
         {
             return;

@@ -350,7 +350,8 @@ impl SourceScanner {
         let entry = entry.with_usn(open_file.metadata.usn);
 
         let estimated_pieces = open_file.bytes_read / self.batch.cutter().average_len() as u64 + 1;
-        let expects_links = self.hard_links.try_track(&entry, estimated_pieces);
+        // Each other name of a torn file is read, and so gets its own problem.
+        let expects_links = change != ChangeDuringRead::Modified && self.hard_links.try_track(&entry, estimated_pieces);
         if expects_links {
             self.hard_links.note_read(&entry.attributes);
         }

@@ -44,7 +44,11 @@ impl SourceScanner {
         }
 
         let attributes = self.stored_attributes(&metadata);
-        if attributes.links > 1 && self.claim_hard_link(&path, &name, &metadata, &attributes) {
+        // The table may still have the version that a later round replaces.
+        if attributes.links > 1
+            && self.replaced_entry().is_none()
+            && self.claim_hard_link(&path, &name, &metadata, &attributes)
+        {
             self.note_entry(&path, &name, &metadata, EntryReading::new(&metadata, WritePattern::Rewritten));
             // The assembly fills in the content from the file's earlier name.
             let entry_kind = EntryContent::File { len: metadata.len, content: Vec::new() };

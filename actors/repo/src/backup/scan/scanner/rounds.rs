@@ -20,9 +20,7 @@ use crate::backup::{
     parents::cursor::{NextParentName, ParentLookup},
     pipeline::batch::{EntryTotals, WalkItem},
     scan::{
-        WalkStep,
-        file::unchanged_files::has_same_times,
-        is_directory, is_file,
+        WalkStep, is_directory, is_file,
         revisit::{
             BetweenRounds,
             earlier::{EarlierVersion, ReplacedEntry},
@@ -121,7 +119,8 @@ impl SourceScanner {
 
     /// Gives the directory just entered its version from the previous round.
     pub(super) fn set_earlier_version(&mut self, earlier: Option<EarlierVersion>) {
-        let Some(earlier) = earlier else { return };
+        let Some(mut earlier) = earlier else { return };
+        earlier.is_online = self.stack.files().is_in_online_copy(self.stack.current_path());
         // An online copy is read again only because its program has asked for that.
         let is_verified = earlier.is_read_again && self.revisits.matters_inside(self.stack.current_path());
         if let Some(frame) = self.stack.current_mut() {
@@ -154,7 +153,7 @@ impl SourceScanner {
         };
         let Some(entry) = earlier.take_entry(&name) else { return ControlFlow::Break(None) };
 
-        if earlier.is_frozen(&name) {
+        if earlier.is_frozen(&name) || earlier.is_online {
             frame.omitted_names.begin_visit(&name);
             self.take_over_absent(entry);
             return ControlFlow::Break(None);
@@ -176,6 +175,7 @@ impl SourceScanner {
         let Some(earlier) = &mut frame.earlier else { return false };
         let is_frozen = earlier.is_frozen(name);
         let Some(entry) = earlier.take_entry(name) else { return is_frozen };
+        let is_frozen = is_frozen || earlier.is_online;
 
         let subdirectory = self.revisits.tree.child(frame.id, &name.0);
         let must_visit = match subdirectory {
@@ -205,13 +205,13 @@ impl SourceScanner {
 
     /// Takes a file over from the previous round if it is unchanged, or must not be read again. Returns whether it did.
     pub(super) fn try_take_over_file(&mut self, path: &Path, name: &Blob, metadata: &Metadata) -> bool {
+        let is_as_before = self.is_as_in_previous_round(metadata);
         let Some(earlier) = self.stack.current().and_then(|frame| frame.earlier.as_deref()) else { return false };
         let Some(entry) = self.replaced_entry().filter(|entry| is_file(entry)) else { return false };
         let previous = earlier.visit.entries.get(name).cloned();
-        let is_online = self.stack.files().is_in_online_copy(path);
         let was_torn = self.report.is_torn(path);
-        let may_hide_change = previous.as_ref().map_or(is_online && entry.unsettled, |reading| reading.has_changed);
-        let looks_unchanged = has_same_times(entry, metadata) && !may_hide_change && !was_torn;
+        let may_hide_change = previous.as_ref().is_some_and(|reading| reading.has_changed || reading.is_stale);
+        let looks_unchanged = is_as_before && !may_hide_change && !was_torn;
         let pattern = match &previous {
             Some(reading) if reading.pattern == WritePattern::SelfConsistent => reading.pattern,
             _ if has_grown(entry, metadata) => WritePattern::Appended,
@@ -231,7 +231,7 @@ impl SourceScanner {
             return self.take_over_replaced_entry();
         }
         // A journal must match the version of its database that this round has stored.
-        if is_online || self.belongs_to_database(name) {
+        if self.belongs_to_database(name) {
             return false;
         }
 

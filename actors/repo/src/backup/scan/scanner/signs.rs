@@ -15,7 +15,7 @@ use crate::{
         exclusions::pattern_scope::PatternScope,
         file::{
             open_file::{ChangeDuringRead, OpenSourceFile},
-            unchanged_files::has_same_times,
+            unchanged_files::has_same_len_and_times,
         },
         revisit::{
             missing::Identity,
@@ -106,9 +106,9 @@ impl SourceScanner {
 
     /// Records the stored version of an entry that is no directory, if it has changed lately or the visit is complete.
     pub(super) fn note_entry(&mut self, path: &Path, name: &Blob, metadata: &Metadata, mut reading: EntryReading) {
+        let is_as_before = self.is_as_in_previous_round(metadata);
         let Some(frame) = self.stack.current() else { return };
         let replaced = self.replaced_entry();
-        let is_as_before = replaced.is_some_and(|entry| has_same_times(entry, metadata));
         reading.is_late |= !is_as_before && self.revisits.has_changed_during_round(metadata);
         let is_sign = reading.is_late || reading.hash.is_some() || self.revisits.has_changed_during_backup(metadata);
         if !is_sign && !frame.visit.is_complete {
@@ -127,9 +127,21 @@ impl SourceScanner {
         if self.belongs_to_database(name) {
             reading.pattern = WritePattern::SelfConsistent;
         }
+        let is_rewritten =
+            !is_as_before && !reading.is_stale && !reading.is_torn && reading.pattern == WritePattern::Rewritten;
         if let Some(frame) = self.stack.current_mut() {
+            frame.visit.has_rewritten_file |= is_rewritten && frame.earlier.is_some();
             frame.visit.entries.insert(name.clone(), reading);
         }
+    }
+
+    /// Whether the size, times and inode of the name being visited are those that the previous round has stored.
+    pub(super) fn is_as_in_previous_round(&mut self, metadata: &Metadata) -> bool {
+        let Some(entry) = self.replaced_entry().filter(|entry| has_same_len_and_times(entry, metadata)) else {
+            return false;
+        };
+        // An entry from a parent snapshot may have the number of an earlier mount.
+        entry.attributes.inode == metadata.inode || !self.stack.has_stable_inodes(metadata.device)
     }
 
     /// Records an entry that a later round stores anew, because it may be one that has moved.
@@ -158,7 +170,8 @@ impl SourceScanner {
             let (names, _) = frame.pending_names.shared_names_and_index();
             visit.listing = Some(Listing { names, patterns });
         }
-        visit.mark_outdated_entries();
+        let had_lost_name = frame.earlier.as_ref().is_some_and(|earlier| earlier.visit.has_ever_lost_name);
+        visit.has_ever_lost_name = had_lost_name || visit.has_dropped_name || visit.has_vanished_name;
         self.revisits.add_active(frame.id, visit);
     }
 }

@@ -19,7 +19,7 @@ use crate::{
     backup::{
         scan::{
             describe_io_error,
-            directory::frame::KeptDirectoryReason,
+            directory::{CANNOT_BE_OPENED, frame::KeptDirectoryReason},
             file::{open_file::OpenSourceFile, unchanged_files::ReuseReason},
             is_directory, is_file, is_nonempty_directory,
         },
@@ -62,7 +62,7 @@ impl SourceScanner {
         let may_list_again = self.stack.current().is_some_and(|frame| frame.unfound_names.len() < DELETED_MAX);
         if let Some(previous_version) = self.stack.previous_version(parent_entries)
             && may_list_again
-            && !self.stack.still_listed(vec![name.clone()]).is_empty()
+            && !self.listed_but_not_found(vec![name.clone()]).is_empty()
         {
             return self.report_unreadable(path, Some(previous_version), LISTED_BUT_NOT_FOUND);
         }
@@ -73,11 +73,36 @@ impl SourceScanner {
         }
     }
 
+    /// Those of the names that a damaged directory goes on listing. In a busy one, they may have come and gone again.
+    fn listed_but_not_found(&self, unfound_names: Vec<Blob>) -> Vec<Blob> {
+        let mut still_listed = self.stack.still_listed(unfound_names);
+        let current_metadata = || self.stack.current_dir().and_then(|directory| directory.metadata());
+        if !still_listed.is_empty() && current_metadata().is_ok_and(|metadata| self.revisits.is_changing_now(&metadata))
+        {
+            still_listed.clear();
+        }
+        still_listed
+    }
+
+    /// Describes the error of opening an entry, unless that entry was deleted or is cloud-only.
+    pub(super) fn reason_if_unreadable(&self, path: &Path, error: &io::Error) -> Option<String> {
+        match error.kind() {
+            // An entry can exist and yet not be found when it is opened, as with a failed automount. A lock directory
+            // may merely have been created again.
+            io::ErrorKind::NotFound => {
+                let is_old = |metadata: Metadata| !self.revisits.was_created_during_backup(&metadata);
+                self.stack.stat_path(path).is_ok_and(is_old).then(|| CANNOT_BE_OPENED.into())
+            }
+            _ if is_cloud_only(error) => None,
+            _ => Some(describe_io_error(error)),
+        }
+    }
+
     /// Reports names that are still listed but cannot be looked up, and counts the rest as vanished.
     pub(super) fn report_unfound_names(&mut self) {
         let unfound_names =
             self.stack.current_mut().map(|frame| std::mem::take(&mut frame.unfound_names)).unwrap_or_default();
-        let still_listed = self.stack.still_listed(unfound_names.clone());
+        let still_listed = self.listed_but_not_found(unfound_names.clone());
         for name in unfound_names {
             if still_listed.contains(&name) {
                 self.report.add_problem(&self.stack.path_of(&name), LISTED_BUT_NOT_FOUND);
@@ -125,7 +150,7 @@ impl SourceScanner {
     /// and otherwise counts it as cloud-only or deleted.
     pub(super) fn handle_open_error(&mut self, path: &Path, error: &io::Error) {
         let previous_version = self.current_file.take_previous_version();
-        let unreadable_reason = self.stack.reason_if_unreadable(path, error);
+        let unreadable_reason = self.reason_if_unreadable(path, error);
         if let Some(reason) = &unreadable_reason
             && self.try_keep_previous_version(path, previous_version, &SourceTree::default(), reason)
         {
