@@ -259,6 +259,19 @@ mariadb_obstacles() {
     ls /srv/db/data/nuthatch-dump.sql /srv/db/data/ibdata1 /srv/db/data/bank/payer.ibd /srv/db/data/later/numbers.ibd
     back_up_and_restore
     check_mariadb
+
+    # This server has no grants, and an absolute link that only it can follow leads to its socket.
+    install -d /srv/container /srv/inside
+    cp -a /srv/empty /srv/container/data
+    unshare --mount sh -ec 'mount -t tmpfs -o mode=1777 none /srv/inside; ln -s /run/live /srv/inside/run
+        mount -t tmpfs -o mode=1777 none /run/live
+        exec mariadbd --no-defaults --user=mysql --datadir=/srv/container/data --socket=/srv/inside/run/socket \
+            --skip-networking --skip-grant-tables --innodb-log-file-size=4M --innodb-buffer-pool-size=16M' >container.log 2>&1 &
+    eventually mariadb --no-defaults --socket="/proc/$!/root/run/live/socket" -e 'CREATE DATABASE contained'
+    nuthatch backup /srv/container
+    nuthatch dump latest:/srv/container/data/nuthatch-dump.sql >container.sql
+    grep '^CREATE DATABASE .*contained' container.sql
+    if grep '^CREATE DATABASE .*bank' container.sql; then exit 1; fi
 }
 
 make_cluster

@@ -12,7 +12,7 @@ use std::{
         unix::{fs::MetadataExt as _, net::UnixStream},
     },
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
     sync::Arc,
 };
 
@@ -50,8 +50,9 @@ pub struct Dump {
 impl Dump {
     /// Dumps a server. The error has the cause and the next step.
     pub fn make(server: &ServerProcess, client_dir: Option<&Path>, limit: &TimeLimit<'_>) -> Result<Self, String> {
-        let socket = server.socket().ok_or("its server has no Unix socket for a dump: set `socket` in its options")?;
-        Self::run_script(server, &socket, client_dir, limit).unwrap_or_else(|error| {
+        let socket =
+            server.open_socket().or(Err("its server has no Unix socket for a dump: set `socket` in its options"))?;
+        Self::run_script(server, socket, client_dir, limit).unwrap_or_else(|error| {
             let step = match error.kind() {
                 io::ErrorKind::StorageFull => "free some space on its disk",
                 _ => "back it up from a file system snapshot, or with the preset `database`",
@@ -63,7 +64,7 @@ impl Dump {
     /// The inner error is the script's own message.
     fn run_script(
         server: &ServerProcess,
-        socket: &Path,
+        socket: (PathBuf, File),
         client_dir: Option<&Path>,
         limit: &TimeLimit<'_>,
     ) -> io::Result<Result<Self, String>> {
@@ -117,22 +118,24 @@ pub fn is_replaced(data_directory: &dyn Directory, name: Name<'_>) -> bool {
 }
 
 /// The command that runs the script as the server's user. Its own session keeps that user away from our terminal.
-fn command(server: &ServerProcess, socket: &Path) -> io::Result<Command> {
+///
+/// The script gets the open socket as its input. By a path, a link in a container could lead it to a server of the host.
+fn command(server: &ServerProcess, (socket, socket_file): (PathBuf, File)) -> io::Result<Command> {
     let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
     let is_same_for_us = |path: &Path| -> io::Result<bool> {
         Ok(fs::metadata(path).ok().map(identity) == Some(identity(server.open(path)?.metadata()?)))
     };
-    let is_contained = !is_same_for_us(socket)? || !is_same_for_us(&server.directory)?;
+    let is_contained = !is_same_for_us(&socket)? || !is_same_for_us(&server.directory)?;
     let root = if is_contained { server.proc_path("root") } else { PathBuf::new() };
 
     let mut command = Command::new("setsid");
-    command.env_clear().env("PATH", SYSTEM_PATH).env("HOME", "/").current_dir("/").stdin(Stdio::null());
+    command.env_clear().env("PATH", SYSTEM_PATH).env("HOME", "/").current_dir("/").stdin(socket_file);
     if geteuid().as_raw() != server.uid {
         command.args(["setpriv", "--no-new-privs", "--clear-groups"]);
         command.args([format!("--reuid={}", server.uid), format!("--regid={}", server.gid)]);
     }
     command.args(["/bin/sh", "-c", DATABASES_SCRIPT, "dump-databases", "--server"]);
-    command.args([&root, &server.directory, socket]);
+    command.args([&root, &server.directory, &socket]);
 
     let password = server.variable("MARIADB_ROOT_PASSWORD").or_else(|| server.variable("MYSQL_ROOT_PASSWORD"));
     command.env("ROOT_PASSWORD", password.unwrap_or_default());

@@ -41,6 +41,8 @@ use crate::SystemClock;
 const BASE_TIME_LIMIT: Duration = Duration::from_secs(120);
 /// Each server may take its whole time limit, so an ordinary user's further ones are read like any other files.
 const SERVERS_PER_USER_MAX: usize = 8;
+/// The time for the servers of all ordinary users together, who could otherwise delay a backup for days.
+const ORDINARY_USERS_TIME_LIMIT: Duration = Duration::from_secs(3600);
 /// The accounts below this id belong to the system.
 const FIRST_ORDINARY_USER: u32 = 1000;
 /// The interval at which a wait checks for cancellation, for its time limit and for free space.
@@ -55,14 +57,22 @@ const MESSAGE_CHARS_MAX: usize = 500;
 /// Begins the copies for one walk, and returns the files to walk. `client_dir` may hold dumps. Blocks.
 pub fn begin(scope: &OnlineCopyScope<'_>, client_dir: Option<&Path>) -> Arc<dyn Files> {
     let mut copies: Vec<OnlineCopy> = Vec::new();
+    let clock = SystemClock::new();
+    let mut ordinary_users_time_left = ORDINARY_USERS_TIME_LIMIT;
     for server in ServerProcess::all() {
         let parts = find_parts(&server, scope);
         let Some(data) = parts.first() else { continue };
         let is_known = copies.iter().any(|copy| copy.parts[0].path == data.path);
         let copies_of_user = copies.iter().filter(|copy| copy.parts[0].metadata.uid == server.uid).count();
-        let is_allowed = server.uid < FIRST_ORDINARY_USER || copies_of_user < SERVERS_PER_USER_MAX;
+        let is_of_system = server.uid < FIRST_ORDINARY_USER;
+        let is_allowed = is_of_system || copies_of_user < SERVERS_PER_USER_MAX;
         if !is_known && is_allowed && !is_in_one_snapshot(&server, &parts, scope) {
-            copies.push(OnlineCopy::begin(&server, parts, scope, client_dir));
+            let started = clock.monotonic();
+            let time_max = if is_of_system { Duration::MAX } else { ordinary_users_time_left };
+            copies.push(OnlineCopy::begin(&server, parts, scope, client_dir, time_max));
+            if !is_of_system {
+                ordinary_users_time_left = ordinary_users_time_left.saturating_sub(clock.monotonic() - started);
+            }
         }
     }
     if copies.is_empty() { scope.files.clone() } else { Arc::new(OnlineFiles::new(scope.files.clone(), copies)) }
@@ -143,11 +153,13 @@ impl OnlineCopy {
         parts: Vec<ServerPart>,
         scope: &OnlineCopyScope<'_>,
         client_dir: Option<&Path>,
+        time_max: Duration,
     ) -> Self {
         let path = &parts[0].path;
         let initial_survey = Survey::of(&parts);
         let keeps_going = || (scope.keeps_going)(path);
-        let limit = TimeLimit::new(BASE_TIME_LIMIT + Duration::from_secs(initial_survey.bytes >> 20), &keeps_going);
+        let time_for_size = BASE_TIME_LIMIT + Duration::from_secs(initial_survey.bytes >> 20);
+        let limit = TimeLimit::new(time_for_size.min(time_max), &keeps_going);
         let method = match server.engine {
             Engine::Postgresql => BaseBackup::begin(server, &limit).map(Method::BaseBackup),
             Engine::Mariadb => mariadb::Dump::make(server, client_dir, &limit).map(Method::Dump),
@@ -187,9 +199,10 @@ impl OnlineCopy {
             *method = Method::Unassisted(cause);
         }
         if needs_revisit {
-            // A table that was read after the end of the copy would be newer than the WAL, so no others are listed.
             let has_no_tables = |part: &&ServerPart| !part.role.starts_with(postgresql::TABLESPACES);
             end.revisit.extend(self.parts.iter().filter(has_no_tables).map(|part| part.path.clone()));
+            let data_directories = self.parts.iter().filter(|part| part.role.as_os_str().is_empty());
+            end.revisit.extend(data_directories.map(|part| part.path.join(postgresql::CONTROL_DIRECTORY)));
         }
 
         let missing_part = self.needed_parts.iter().find(|(role, _)| !self.was_entered(role));

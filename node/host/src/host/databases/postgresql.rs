@@ -3,8 +3,8 @@
 //! The walk reads the live files between `pg_backup_start` and `pg_backup_stop`. It then gets `backup_label` and the
 //! WAL of that time, from which the restored server repairs them.
 //!
-//! Invariant: until the backup has stopped, the walk sees neither WAL nor `PG_VERSION`, so no server starts on a
-//! partial snapshot.
+//! Invariant: until the backup has stopped, the walk sees no WAL, `PG_VERSION` or control file, so no server starts on
+//! a partial snapshot.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,6 +34,7 @@ pub const WAL: &str = "pg_wal";
 pub const TABLESPACES: &str = "pg_tblspc";
 const VERSION_FILE: &str = "PG_VERSION";
 const LABEL_FILE: &str = "backup_label";
+pub const CONTROL_DIRECTORY: &str = "global";
 const CONTROL_FILE: &str = "global/pg_control";
 /// The files that describe the running server or another backup.
 const TRANSIENT_FILES: [&str; 5] =
@@ -98,7 +99,6 @@ impl BaseBackup {
         };
         let start = query_number(&mut session, &format!("{call} - '0/0'"), limit)?;
 
-        let added_files = [(CONTROL_FILE.into(), memory_file(&read_control_file(&mut session, limit)?)?)].into();
         let wal_directory = server.open(WAL.as_ref())?;
         let space_watcher = watch_space(&session, SpaceGuard::new(wal_directory.try_clone()?))?;
         Ok(Self {
@@ -109,7 +109,7 @@ impl BaseBackup {
             segments: BTreeSet::new(),
             wal_directory,
             space_watcher,
-            added_files,
+            added_files: BTreeMap::new(),
         })
     }
 
@@ -138,6 +138,8 @@ impl BaseBackup {
     fn fetch_label(&mut self) -> io::Result<u64> {
         let call = if self.has_old_functions { "pg_stop_backup(false, false)" } else { "pg_backup_stop(false)" };
         let limit = TimeLimit::new(BASE_TIME_LIMIT, &|| true);
+        // A restored standby takes from this file how much WAL it must replay, so no table may be newer.
+        self.added_files.insert(CONTROL_FILE.into(), memory_file(&read_control_file(&mut self.session, &limit)?)?);
         let row = self.session.query(&format!("SELECT lsn - '0/0', labelfile FROM {call}"), &limit)?;
         let [end, label] = row.as_slice() else { return Err(malformed_reply()) };
         self.added_files.insert(LABEL_FILE.into(), memory_file(label.as_bytes())?);
@@ -150,6 +152,7 @@ impl BaseBackup {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         match parent {
             "" => TRANSIENT_FILES.contains(&&*name) || name == VERSION_FILE && self.segments.is_empty(),
+            _ if path == Path::new(CONTROL_FILE) => true,
             WAL => segment_number(&name, self.segment_bytes).is_some() && !self.segments.contains(path),
             _ => TRANSIENT_DIRECTORIES.contains(&parent) || name == "pgsql_tmp" || name.starts_with("pg_internal.init"),
         }

@@ -7,7 +7,10 @@ use std::{
     io,
     os::{
         fd::{AsFd as _, AsRawFd as _},
-        unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+        unix::{
+            ffi::OsStrExt as _,
+            fs::{FileTypeExt as _, MetadataExt as _},
+        },
     },
     path::{Path, PathBuf},
 };
@@ -130,8 +133,20 @@ impl ServerProcess {
         paths.any(|path| fs::metadata(path).is_ok_and(|metadata| metadata.dev() != device))
     }
 
-    /// The path of the Unix socket on which the server listens, as the process names it.
-    pub fn socket(&self) -> Option<PathBuf> {
+    /// Opens the Unix socket on which the server listens, without connecting. It returns the process's name for it too.
+    pub fn open_socket(&self) -> io::Result<(PathBuf, File)> {
+        let path = self.socket().ok_or_else(no_socket_error)?;
+        let file = self.open(&path)?;
+        let metadata = file.metadata()?;
+        // The user may have replaced the socket by a link to that of another service.
+        if metadata.file_type().is_socket() && metadata.uid() == self.uid {
+            Ok((path, file))
+        } else {
+            Err(no_socket_error())
+        }
+    }
+
+    fn socket(&self) -> Option<PathBuf> {
         let open_files: BTreeSet<PathBuf> = self.open_files().map(|(_, target)| target).collect();
         let table = read_kernel_file(self.proc_path("net/unix")).ok()?;
         String::from_utf8_lossy(&table).lines().find_map(|line| {
@@ -149,6 +164,10 @@ impl ServerProcess {
         let mut variables = environment.split(|byte| *byte == 0).filter_map(|variable| str::from_utf8(variable).ok());
         variables.find_map(|variable| variable.strip_prefix(name)?.strip_prefix('=')).map(Into::into)
     }
+}
+
+pub fn no_socket_error() -> io::Error {
+    io::Error::new(io::ErrorKind::AddrNotAvailable, "it has no Unix socket")
 }
 
 /// A path that leads to an open file.

@@ -5,10 +5,7 @@
 
 use std::{
     io::{self, Write as _},
-    os::unix::{
-        fs::{FileTypeExt as _, MetadataExt as _},
-        net::UnixStream,
-    },
+    os::unix::net::UnixStream,
     thread,
 };
 
@@ -17,7 +14,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::{
     POLL_INTERVAL, TimeLimit,
-    process::{ServerProcess, path_of},
+    process::{ServerProcess, no_socket_error, path_of},
     quoted,
 };
 
@@ -118,14 +115,7 @@ fn parse_row(body: &[u8]) -> Option<Vec<String>> {
 }
 
 fn connect_as_owner(server: &ServerProcess) -> io::Result<UnixStream> {
-    let no_socket = || io::Error::new(io::ErrorKind::AddrNotAvailable, "it has no Unix socket");
-    let socket_file = server.open(&server.socket().ok_or_else(no_socket)?)?;
-    let metadata = socket_file.metadata()?;
-    // The user may have replaced the socket by a link to that of another service.
-    if !metadata.file_type().is_socket() || metadata.uid() != server.uid {
-        return Err(no_socket());
-    }
-
+    let (_, socket_file) = server.open_socket()?;
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_read_timeout(Some(POLL_INTERVAL))?;
     // This also limits the wait for the connection.
@@ -143,7 +133,7 @@ fn connect_as_owner(server: &ServerProcess) -> io::Result<UnixStream> {
         thread::scope(|scope| thread::Builder::new().spawn_scoped(scope, connect).map(|thread| thread.join()))?;
     outcome.map_err(|_| io::Error::other("the connection failed"))??;
     if rustix::net::sockopt::socket_peercred(&socket)?.pid.as_raw_nonzero().get() != server.pid {
-        return Err(no_socket());
+        return Err(no_socket_error());
     }
     Ok(std::os::fd::OwnedFd::from(socket).into())
 }
