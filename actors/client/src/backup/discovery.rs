@@ -5,18 +5,24 @@
 //!
 //! Invariant: the kind of each mount comes from the mount table, and only local ones are ever opened.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
 
 use control::policy::SourceDiscovery;
 use env::{
     Files,
-    files::{Directory, Kind, Mount, MountKind, Name},
+    files::{Directory, Kind, Metadata, Mount, MountKind, Name},
 };
 use protocol::path::{OsStr, Path, PathBuf};
 use repo::{BackupRules, RoleDirectory};
 
 /// The directories that systems create on every disk.
 const HOUSEKEEPING_DIRS: [&str; 3] = ["lost+found", "$RECYCLE.BIN", "System Volume Information"];
+
+/// The accounts below this id belong to the system and its services.
+const FIRST_ORDINARY_USER: u32 = 1000;
 
 /// A folder or disk that belongs in the backups if it fits the storage.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,7 +114,7 @@ impl SourceSearch<'_> {
                 let path = parent.join(name);
                 let is_folder = || {
                     let metadata = Name::new(name).and_then(|name| directory.stat_cached(name));
-                    metadata.is_ok_and(|metadata| metadata.kind == Kind::Directory)
+                    metadata.map_or_else(|error| !is_absent(&error), |metadata| metadata.kind == Kind::Directory)
                 };
                 let is_parent = self.scope.parent_directories().any(|parent| parent == path);
                 let is_mount = self.mounts.iter().any(|mount| mount.point == path);
@@ -183,11 +189,19 @@ impl SourceSearch<'_> {
         let listing = self.files.directory(path).and_then(|directory| Ok((directory.names()?, directory)));
         let (names, directory) = match listing {
             Ok(listing) => listing,
-            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => return Contents::Data,
-            Err(_) => return Contents::Nothing,
+            Err(error) if is_absent(&error) => return Contents::Nothing,
+            // The backup reports the error.
+            Err(_) => return Contents::Data,
         };
+        // Other users must not be able to take a folder or a disk out of the backups by imitating a storage.
+        let owner = directory.metadata().map(|metadata| metadata.uid).ok();
         let is_storage = |directory: &dyn Directory| {
+            let is_trusted = |metadata: Metadata| {
+                !metadata.is_writable_by_others(|| directory.xattrs())
+                    && (metadata.uid < FIRST_ORDINARY_USER || Some(metadata.uid) == owner)
+            };
             RoleDirectory::recognize(directory, None).is_some_and(RoleDirectory::is_storage)
+                && directory.metadata().is_ok_and(is_trusted)
         };
         if is_storage(&*directory) {
             return Contents::Storage;
@@ -237,8 +251,12 @@ impl SourceSearch<'_> {
     }
 
     fn is_stored(&self, path: &Path) -> bool {
-        (self.is_in_scope(path) || is_within(path, self.listed) || is_within(path, self.named))
-            && !self.is_excluded(path)
+        // A walk may stop above the path, at a mount point or a marker file.
+        let is_reached = || {
+            let sources = [self.listed, self.named].concat();
+            self.is_reachable(path) && self.rules.certainly_stores(self.files, &sources, path)
+        };
+        !self.is_excluded(path) && (self.is_in_scope(path) || is_reached())
     }
 
     fn is_excluded(&self, path: &Path) -> bool {
@@ -252,6 +270,10 @@ enum Contents {
     Nothing,
     Storage,
     Data,
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
 fn is_within(path: &Path, directories: &[PathBuf]) -> bool {

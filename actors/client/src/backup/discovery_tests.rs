@@ -130,6 +130,29 @@ fn storages_and_copies_stay_out() {
 }
 
 #[test]
+fn imitation_of_a_storage_takes_no_files_of_others_out() {
+    let machine = Machine::with_data(&["/shared", "/usb/films"])
+        .with_storage("/shared")
+        .with_storage("/usb/guest")
+        .mount("/usb", Attached);
+    machine.files.change("/shared", |metadata| metadata.mode = 0o1777);
+    machine.files.change("/usb", |metadata| metadata.uid = 0);
+    assert_eq!(text(&machine.request(&[]).rules.found_sources), "/shared /usb");
+}
+
+#[test]
+fn bind_mount_that_the_walk_does_not_enter_leaves_its_original_in() {
+    let machine = Machine::with_data(&["/data/media", "/srv/media"]).mount("/data", Local).bind(
+        "/srv/media",
+        ("/data", "media"),
+        true,
+    );
+    machine.files.change("/srv/media", |metadata| metadata.device = 9);
+    assert_eq!(text(machine.request(&[]).rules.rejected_paths.keys()), "/data/media");
+    assert_eq!(text(machine.request(&["one_file_system=true"]).rules.rejected_paths.keys()), "");
+}
+
+#[test]
 fn files_behind_a_bind_mount_are_stored_once() {
     let directories =
         ["/data/home", "/data/photos", "/data/pod", "/home", "/export/photos", "/again", "/mnt/root", "/www"];

@@ -1,6 +1,6 @@
 //! Keeps a new disk or top-level folder out of the backups while it does not fit the storage.
 //!
-//! Invariant: a path that a backup has read never waits, even if the machine has lost its state. Its data is stored
+//! Invariant: a disk or source that a backup has read never waits, even if the machine has lost its state. Its data is stored
 //! already, and its absence would look like a loss.
 
 use std::collections::{BTreeMap, BTreeSet};
