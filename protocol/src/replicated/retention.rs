@@ -368,14 +368,4 @@ impl Coverage {
     /// of release 0.4.0 make it smaller than its predecessor. All later backups have it too, so older orchestrators
     /// take it for a disk that was added.
     pub const CORRECTED_DEFAULTS: u64 = 0;
-    /// As [`Self::CORRECTED_DEFAULTS`], for the online copies of release 0.9.0. They leave out a database's old log, or
-    /// replace its tables by a dump.
-    pub const ONLINE_COPIES: u64 = 120;
-    /// The reserved digests. Each explains the losses of one backup in a series.
-    pub const NEW_DEFAULTS: [u64; 2] = [Self::CORRECTED_DEFAULTS, Self::ONLINE_COPIES];
-
-    /// The reserved digests that it has.
-    pub fn new_defaults(&self) -> impl Iterator<Item = u64> {
-        Self::NEW_DEFAULTS.into_iter().filter(|mark| self.mounted.contains(mark))
-    }
 }

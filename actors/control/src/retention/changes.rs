@@ -124,8 +124,8 @@ pub struct SeriesChanges {
     trackers: [LossTracker; 2],
     /// The last sequence number that the trackers knew from a summary.
     summarized_through: u64,
-    /// The marks of [`Coverage::NEW_DEFAULTS`] that the snapshots so far have.
-    pub(super) adopted_defaults: BTreeSet<u64>,
+    /// Whether a snapshot so far has the default exclusions of release 0.4.0.
+    pub(super) has_corrected_defaults: bool,
     /// The snapshots that began or continued a hold. Those measured below cluster version 10 have no stored finding.
     pub(super) attacked: BTreeSet<u64>,
     /// The snapshots that are held beside the loss of another series. Only a comparison can show that their data is back.
@@ -137,7 +137,7 @@ impl Default for SeriesChanges {
         Self {
             past_backups: Vec::new(),
             summarized_through: 0,
-            adopted_defaults: BTreeSet::new(),
+            has_corrected_defaults: false,
             attacked: BTreeSet::new(),
             held_beside_loss: Vec::new(),
             trackers: [LossTracker::new(|size| size.bytes), LossTracker::new(|size| size.chunks)],
@@ -247,9 +247,9 @@ impl SeriesChanges {
         self.past_backups.iter().filter(move |past| last.millis_since(past.at) <= KEEP_AFTER_CHANGE_MS)
     }
 
-    /// Whether the next snapshot, which has this coverage, is the first with the new defaults of a release.
+    /// Whether the next snapshot, which has this coverage, is the first with the default exclusions of release 0.4.0.
     pub fn is_first_with_new_defaults(&self, coverage: &Coverage) -> bool {
-        coverage.new_defaults().any(|mark| !self.adopted_defaults.contains(&mark))
+        !self.has_corrected_defaults && coverage.mounted.contains(&Coverage::CORRECTED_DEFAULTS)
     }
 
     /// Whether the next snapshot begins or continues a hold.

@@ -87,7 +87,7 @@ fn named_disks(series: &[MeasuredSnapshot<'_>]) -> BTreeMap<SourceDisk, BTreeSet
 }
 
 fn mounts(coverage: &Coverage) -> impl Iterator<Item = u64> {
-    coverage.mounted.iter().copied().filter(|digest| !Coverage::NEW_DEFAULTS.contains(digest))
+    coverage.mounted.iter().copied().filter(|digest| *digest != Coverage::CORRECTED_DEFAULTS)
 }
 
 /// The mount points of `before` that `after` lacks, except for those that its policy excludes.

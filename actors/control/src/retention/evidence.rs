@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::{
     ids::{ClientId, RepositoryId, SeriesId},
     limits,
-    replicated::{Coverage, SeriesSummary, SnapshotRecord},
+    replicated::{SeriesSummary, SnapshotRecord},
 };
 
 use super::{
@@ -60,9 +60,7 @@ fn unneeded_in_series(
     series: &[MeasuredSnapshot<'_>],
     mut snapshots: BTreeSet<u64>,
 ) -> Option<UnneededRecords> {
-    let around_new_defaults =
-        Coverage::NEW_DEFAULTS.into_iter().flat_map(|mark| records_around_new_defaults(ledger, series, mark));
-    for sequence in records_showing_recovery(series).into_iter().chain(around_new_defaults) {
+    for sequence in records_showing_recovery(series).into_iter().chain(records_around_new_defaults(ledger, series)) {
         snapshots.remove(&sequence);
     }
 
@@ -141,10 +139,10 @@ fn recovery_witnesses<'s, 'a: 's>(back: impl Iterator<Item = &'s MeasuredSnapsho
     first.into_iter().chain(lasting).map(MeasuredSnapshot::sequence).collect()
 }
 
-/// The first backup with this mark of new defaults, and the one before it. Without them a later backup would
+/// The first backup with the corrected default exclusions, and the one before it. Without them a later backup would
 /// count as the correction, which excuses its losses.
-fn records_around_new_defaults(ledger: &Ledger, series: &[MeasuredSnapshot<'_>], mark: u64) -> Vec<u64> {
-    let Some(first) = series.iter().find(|snapshot| snapshot.has_defaults(mark)) else { return Vec::new() };
+fn records_around_new_defaults(ledger: &Ledger, series: &[MeasuredSnapshot<'_>]) -> Vec<u64> {
+    let Some(first) = series.iter().find(|snapshot| snapshot.has_corrected_defaults()) else { return Vec::new() };
     let SnapshotRecord { client, repository, commit, .. } = &*first.record;
     let predecessor = ledger.history_in(client, repository).find(|earlier| {
         let is_backup = earlier.commit.complete && earlier.original_time().is_none();

@@ -69,9 +69,8 @@ impl MeasuredSnapshot<'_> {
         ledger.series_summary(&self.record.client, &self.record.repository, &self.record.commit.series)
     }
 
-    /// Whether it has this mark of [`Coverage::NEW_DEFAULTS`].
-    pub fn has_defaults(&self, mark: u64) -> bool {
-        self.extent.coverage.mounted.contains(&mark)
+    pub fn has_corrected_defaults(&self) -> bool {
+        self.extent.coverage.mounted.contains(&Coverage::CORRECTED_DEFAULTS)
     }
 }
 
@@ -151,9 +150,9 @@ impl<'a> MeasuredSeries<'a> {
                 is_skipped_as_base: false,
                 adopts_new_defaults: false,
             };
-            let is_first_with =
-                |mark| snapshot.has_defaults(mark) && !series.iter().rev().any(|earlier| earlier.has_defaults(mark));
-            snapshot.adopts_new_defaults = follows_measured && Coverage::NEW_DEFAULTS.into_iter().any(is_first_with);
+            snapshot.adopts_new_defaults = follows_measured
+                && snapshot.has_corrected_defaults()
+                && !series.iter().rev().any(MeasuredSnapshot::has_corrected_defaults);
             if let Some(loss) = snapshot.loss() {
                 for skipped in series.iter_mut().rev().take_while(|earlier| earlier.sequence() > loss.base) {
                     skipped.is_skipped_as_base = true;
@@ -191,7 +190,7 @@ impl SeriesChanges {
     pub(super) fn replay(ledger: &Ledger, series: &[MeasuredSnapshot<'_>], released_through: Option<LeaseId>) -> Self {
         let summary = series.first().and_then(|first| first.summary(ledger));
         let mut changes = summary.and_then(|summary| Self::resume(summary, released_through)).unwrap_or_default();
-        changes.adopted_defaults = series.iter().flat_map(|snapshot| snapshot.extent.coverage.new_defaults()).collect();
+        changes.has_corrected_defaults = series.iter().any(MeasuredSnapshot::has_corrected_defaults);
         for snapshot in series {
             // The next comparison starts before it, and shows by itself whether the held data is back.
             if snapshot.is_skipped_as_base && changes.is_holding() {

@@ -126,11 +126,10 @@ async fn online_copies_explain_a_loss_only_right_after_the_upgrade() {
         let first = world.try_backup(BackupRun { program: program.into(), ..world.job(&["/src"]) }).await.unwrap();
         world.history.push(first);
         world.files.write("/src/file", "a dump");
-        // A later backup repeats the mark, so that older orchestrators do not miss a disk.
+        // A later backup carries the total on.
         for rules in [BackupRules { has_online_copies, ..BackupRules::default() }, BackupRules::default()] {
             let commit = backup(&mut world, &["/src"], rules).await.commit_facts.object;
             let snapshot = repo::load_snapshot(&world.context, commit).await.unwrap();
-            assert_eq!(snapshot.commit.coverage().mounted.contains(&Coverage::ONLINE_COPIES), expected, "{program}");
             assert_eq!(snapshot.manifest.excluded_files().files, u64::from(expected), "{program}");
         }
     }

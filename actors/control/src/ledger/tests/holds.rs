@@ -266,16 +266,6 @@ fn corrected_defaults_excuse_one_loss_and_no_other() {
 }
 
 #[test]
-fn online_copies_excuse_one_more_loss() {
-    let online = |size| Extent { size: megabytes(size).size, ..disks(&Coverage::NEW_DEFAULTS, &[]) };
-    let mut machine = Machine::new();
-    assert_eq!(machine.back_up([corrected(100), corrected(100), online(10), online(10)]), [4]);
-    assert!(!machine.is_reported());
-    assert_eq!(machine.back_up([online(1)]), [4, 5]);
-    assert!(machine.is_reported());
-}
-
-#[test]
 fn corrected_defaults_excuse_nothing_after_an_unmeasured_snapshot() {
     let mut machine = Machine::new();
     machine.back_up([megabytes(100)]);

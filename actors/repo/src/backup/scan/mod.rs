@@ -34,7 +34,7 @@ use protocol::format::{
 };
 
 pub use self::{
-    disks::{ExpectedDisks, digest as coverage_digest, predates_online_copies, volumes::VolumeTable},
+    disks::{ExpectedDisks, digest as coverage_digest, volumes::VolumeTable},
     dry_run::dry_run,
     output::dry_run::{DryRunEntry, DryRunListener, DryRunOutcome},
     scanner::{ScannerArguments, SourceScanner},

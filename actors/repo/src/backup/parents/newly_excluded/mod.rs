@@ -23,11 +23,7 @@ use self::{
     rules::{ChangedRules, DirectoryRules},
 };
 use crate::{
-    backup::{
-        BackupRun,
-        rules::BackupRules,
-        scan::{coverage_digest, predates_online_copies},
-    },
+    backup::{BackupRun, rules::BackupRules, scan::coverage_digest},
     context::RepoContext,
     error::{RepoError, RepoErrorKind},
     index::IndexSegments,
@@ -44,6 +40,13 @@ pub struct LastCompleteSnapshot {
     exclusions_changed_since: Option<(Box<Snapshot>, u64)>,
     /// Its totals, if it has the live files of databases that this backup is the first to copy online.
     before_online_copies: Option<BackupStats>,
+}
+
+/// Whether a manifest's program is a release that stored the live files of databases.
+fn predates_online_copies(program: &str) -> bool {
+    let minor_version =
+        program.strip_prefix("nuthatch/0.").and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
+    minor_version.is_some_and(|minor| minor < 9)
 }
 
 impl LastCompleteSnapshot {

@@ -18,13 +18,6 @@ use crate::progress::RunProgress;
 /// Deeper levels are not counted, because each level takes a stack frame.
 const DEPTH_MAX: usize = 64;
 
-/// Whether a manifest's program is a release before 0.9.0.
-pub fn predates_online_copies(program: &str) -> bool {
-    let minor_version =
-        program.strip_prefix("nuthatch/0.").and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
-    minor_version.is_some_and(|minor| minor < 9)
-}
-
 /// The part of the previous backup that this one has not accounted for yet.
 pub struct UnexplainedLoss {
     files: u64,

@@ -15,7 +15,6 @@ use protocol::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub use self::correction::predates_online_copies;
 use self::{correction::UnexplainedLoss, volumes::VolumeTable};
 use super::{exclusions::WalkRules, output::report::WalkReport};
 use crate::{backup::rules::BackupRules, keys::RepoKeys, paths, view::snapshot::Snapshot};
@@ -45,10 +44,6 @@ pub struct ExpectedDisks {
     pub link_targets: Vec<PathBuf>,
     /// Present if the previous backup may have data that the default exclusions now cover.
     unexplained_loss: Option<UnexplainedLoss>,
-    /// Whether the previous backup has [`Coverage::ONLINE_COPIES`].
-    has_online_copies_mark: bool,
-    /// Whether the previous backup was made by a release that stored the live files of databases.
-    predates_online_copies: bool,
 }
 
 impl ExpectedDisks {
@@ -63,8 +58,6 @@ impl ExpectedDisks {
         let volume_paths = parent.manifest.volumes.iter().map(|path| PathBuf::from(paths::to_os_string(path)));
         let mount_points: BTreeSet<PathBuf> =
             volume_paths.filter(|path| mounted_digests.contains(&digest(keys, path))).collect();
-        self.has_online_copies_mark = mounted_digests.contains(&Coverage::ONLINE_COPIES);
-        self.predates_online_copies = predates_online_copies(&parent.manifest.program);
         // A series without this mark may predate the present default exclusions.
         if !mounted_digests.contains(&Coverage::CORRECTED_DEFAULTS) {
             self.unexplained_loss = Some(UnexplainedLoss::new(&parent.manifest.stats, mount_points.clone()));
@@ -191,12 +184,6 @@ impl CoverageTracker {
         if rules.has_added_sources {
             self.coverage.mounted.truncate(limits::COVERAGE_MAX - 1);
             self.coverage.mounted.insert(0, digest(&self.keys, Path::new(ADDED_SOURCES)));
-        }
-
-        // Only the first backup after the upgrade can claim this, or malware could start a database to hide a loss.
-        if self.disks.has_online_copies_mark || self.disks.predates_online_copies && rules.has_online_copies {
-            self.coverage.mounted.truncate(limits::COVERAGE_MAX - 1);
-            self.coverage.mounted.insert(0, Coverage::ONLINE_COPIES);
         }
 
         // The mark tells retention that the default exclusions explain whatever the series has lost in size.
