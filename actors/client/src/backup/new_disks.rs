@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     path::{OsString, OsStringExt as _, PathBuf},
-    wire::{self, ClientStatus},
+    wire,
 };
 use repo::{BackupRules, CancellationToken, RepoError, RunProgress};
 
@@ -36,7 +36,7 @@ impl Client {
             let timeout = request.retry_policy.timeout;
             let list = || self.link.call(wire::ListClients { after: None });
             let own_status = self.retry_until_timeout(timeout, progress, cancel, list).await?;
-            if let Some(allowance) = own_status.items.first().and_then(ClientStatus::allowance) {
+            if let Some(allowance) = own_status.items.first().and_then(|status| status.allowance) {
                 let stored = self.stored_paths(configuration, request, progress, cancel).await?;
                 new.retain(|found| !stored.contains(*found));
                 let judged = cancel.run_until_cancelled(self.paths_beyond(allowance, &new, sources, progress)).await;

@@ -27,7 +27,7 @@ const WINDOWS_SYSTEM: &str = "/UNC:|/C:/$*|/C:/Boot|/C:/Config.Msi|/C:/Documents
 
 /// Whether a client's release searches for sources. Release 0.10.0 can delete this, with its support for 0.8.0.
 pub fn searches_for_sources(client: &ClientStatus) -> bool {
-    let report = client.health().and_then(|health| health.report);
+    let report = client.health.as_ref().and_then(|health| health.report.as_ref());
     report.is_none_or(|(_, report)| !super::is_older(Some(&report.agent), &Version::new(0, 9, 0)))
 }
 

@@ -63,7 +63,7 @@ async fn folders_that_are_only_named_like_snapshots_are_backed_up() {
 async fn is_marked(world: &World) -> bool {
     let snapshot =
         repo::load_snapshot(&world.context, world.history.last().unwrap().commit_facts.object).await.unwrap();
-    snapshot.commit.coverage().mounted.contains(&Coverage::CORRECTED_DEFAULTS)
+    snapshot.commit.coverage.mounted.contains(&Coverage::CORRECTED_DEFAULTS)
 }
 
 /// Replaces the newest commit by one without the mark, as release 0.3.0 wrote it.

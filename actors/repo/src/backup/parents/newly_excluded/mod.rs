@@ -53,7 +53,7 @@ impl LastCompleteSnapshot {
     pub fn new(snapshot: Option<Box<Snapshot>>, rules: &BackupRules) -> Self {
         let Some(snapshot) = snapshot else { return Self::default() };
         let excluded_files = snapshot.manifest.excluded_files();
-        let torn_paths = snapshot.commit.torn_paths();
+        let torn_paths = snapshot.commit.torn_paths.clone();
         let has_live_databases = rules.has_online_copies && predates_online_copies(&snapshot.manifest.program);
         let before_online_copies = has_live_databases.then_some(snapshot.manifest.stats);
         let changed = match rules.policy_revision {
@@ -110,7 +110,7 @@ impl LastCompleteSnapshot {
 
 /// The mount points that a snapshot's coverage names, each with its digest.
 fn mount_points_with_digests(context: &RepoContext, snapshot: &Snapshot) -> Vec<(PathBuf, u64)> {
-    let mounted_digests = snapshot.commit.coverage().mounted;
+    let mounted_digests = snapshot.commit.coverage.mounted.clone();
     let volumes = snapshot.manifest.volumes.iter().map(|path| PathBuf::from(paths::to_os_string(path)));
     let with_digests = volumes.map(|path| {
         let digest = coverage_digest(&context.keys, &path);
