@@ -70,8 +70,9 @@ async fn is_marked(world: &World) -> bool {
 async fn remove_mark(world: &mut World) {
     let facts = world.history.last().unwrap().commit_facts.clone();
     let mut body = repo::load_snapshot(&world.context, facts.object).await.unwrap().commit;
-    body.coverage.mounted.retain(|digest| *digest != Coverage::CORRECTED_DEFAULTS);
-
+    let mut coverage = body.coverage();
+    coverage.mounted.retain(|digest| *digest != Coverage::CORRECTED_DEFAULTS);
+    body = body.with_coverage(&coverage);
     let bytes = CommitObject::sign(&body, &author(body.client, 4, 7).signer);
     let object = ObjectName { lease: facts.lease, hash: Sha256::of(&bytes) };
     world.context.objects.put(ObjectPrefix::Snapshot(body.client).object(object), bytes.into()).await.unwrap();
@@ -125,11 +126,10 @@ async fn online_copies_explain_a_loss_only_right_after_the_upgrade() {
         let first = world.try_backup(BackupRun { program: program.into(), ..world.job(&["/src"]) }).await.unwrap();
         world.history.push(first);
         world.files.write("/src/file", "a dump");
-        // A later backup repeats the mark, so that older orchestrators do not miss a disk.
+        // A later backup carries the total on.
         for rules in [BackupRules { has_online_copies, ..BackupRules::default() }, BackupRules::default()] {
             let commit = backup(&mut world, &["/src"], rules).await.commit_facts.object;
             let snapshot = repo::load_snapshot(&world.context, commit).await.unwrap();
-            assert_eq!(snapshot.commit.coverage.mounted.contains(&Coverage::ONLINE_COPIES), expected, "{program}");
             assert_eq!(snapshot.manifest.excluded_files().files, u64::from(expected), "{program}");
         }
     }
