@@ -49,7 +49,7 @@ pub(super) fn add_reported_issues(view: &ClusterView<'_>, issues: &mut ClusterIs
     let mut storage_issues = storages.iter().flat_map(|storage| &storage.issues);
     let is_lock_reported = storage_issues.any(|(_, issue)| issue.kind == IssueKind::Lock);
     let is_repeated = |issue: &HealthIssue| match issue.kind {
-        // A lifecycle rule is an issue of its storage, which names it.
+        // A lifecycle rule is an issue of its storage, and is repeated by each node that sees it.
         IssueKind::Lifecycle => has_storages,
         IssueKind::Lock => is_lock_reported,
         _ => false,

@@ -113,8 +113,8 @@ fn series_of_snapshot(review: &SnapshotReview, client: ClientId, id_prefix: &str
 impl HoldRelease {
     /// The release in one series, or else in all. Returns `None` if it would affect no snapshot.
     fn of(review: &SnapshotReview, client: ClientId, series: Option<SeriesId>) -> Option<Self> {
-        let (selected, others): (Vec<_>, Vec<_>) =
-            review.snapshots.items.iter().partition(|reviewed| is_in_series(reviewed, series));
+        let selected: Vec<_> =
+            review.snapshots.items.iter().filter(|reviewed| is_in_series(reviewed, series)).collect();
         let ended: Vec<_> = selected.iter().copied().filter(|reviewed| is_releasable(reviewed)).collect();
         if ended.is_empty() {
             return None;

@@ -13,7 +13,7 @@ use protocol::{
     crypto::encryption,
     format::escrow::EscrowKey,
     record::{Domain, Trust},
-    wire::{self, ClientStatus},
+    wire::ClientStatus,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
