@@ -70,9 +70,7 @@ async fn is_marked(world: &World) -> bool {
 async fn remove_mark(world: &mut World) {
     let facts = world.history.last().unwrap().commit_facts.clone();
     let mut body = repo::load_snapshot(&world.context, facts.object).await.unwrap().commit;
-    let mut coverage = body.coverage();
-    coverage.mounted.retain(|digest| *digest != Coverage::CORRECTED_DEFAULTS);
-    body = body.with_coverage(&coverage);
+    body.coverage.mounted.retain(|digest| *digest != Coverage::CORRECTED_DEFAULTS);
     let bytes = CommitObject::sign(&body, &author(body.client, 4, 7).signer);
     let object = ObjectName { lease: facts.lease, hash: Sha256::of(&bytes) };
     world.context.objects.put(ObjectPrefix::Snapshot(body.client).object(object), bytes.into()).await.unwrap();
