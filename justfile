@@ -59,7 +59,7 @@ ledger *ARGS:
     cargo build --profile dist -p node
     cargo run --profile dist -p benches --bin ledger -- {{ARGS}}
 
-# The rate of backups, and the costs that grow with age, beside another release: `just history --against PROGRAM`.
+# The rate of backups, and the costs that grow with age, beside another build: `just history --against PROGRAM`.
 history *ARGS:
     cargo build --profile dist -p node
     cargo run --profile dist -p benches --bin history -- {{ARGS}}

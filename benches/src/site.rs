@@ -1,7 +1,6 @@
 //! A cluster with one storage and one domain, which the program's own commands create and rebuild.
 //!
-//! Invariant: every wait has a timeout. The program may be an older release, so only released commands and calls are
-//! used.
+//! Invariant: every wait has a timeout.
 
 use std::{
     fs::Metadata,

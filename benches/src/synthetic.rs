@@ -1,7 +1,7 @@
 //! The ledger items of clients and snapshots that never existed.
 //!
 //! Invariant: a client's items depend only on the fleet and its number, so a large fleet can be generated twice instead
-//! of being held in memory. The previous release can read them too.
+//! of being held in memory.
 
 use control::{Ledger, ledger::PartKey};
 use env::Rng;

@@ -47,7 +47,7 @@ const SOCKETS: u64 = 2048;
 #[derive(Debug, Parser)]
 #[command(name = "history")]
 struct Arguments {
-    /// Also measure this program, such as the previous release.
+    /// Also measure this program. It must be of the same release, because the clients refuse an older cluster.
     #[arg(long, value_name = "PROGRAM")]
     against: Option<PathBuf>,
     /// The parts to run, in this order.

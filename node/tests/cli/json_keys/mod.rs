@@ -1,10 +1,10 @@
-//! The JSON keys, value types and exit codes of release 0.1.0, on which scripts rely.
+//! The JSON keys, value types and exit codes of release 0.8.0, on which scripts rely.
 //!
-//! A command may print more keys than `json_keys/0.1.0.txt` lists. It may not drop a key or change its type.
+//! A command may print more keys than `json_keys/0.8.0.txt` lists. It may not drop a key or change its type.
 //! After adding a command to the tour, record the file again from the released program:
 //!
 //! ```sh
-//! NUTHATCH_TEST_PROGRAM=/path/to/nuthatch-0.1.0 NUTHATCH_TEST_RECORD=1 cargo test --test cli json_keys
+//! NUTHATCH_TEST_PROGRAM=/path/to/nuthatch-0.8.0 NUTHATCH_TEST_RECORD=1 cargo test --test cli json_keys -- --ignored
 //! ```
 
 mod tour;
@@ -17,7 +17,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/json_keys/0.1.0.txt");
+const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/json_keys/0.8.0.txt");
 
 /// Commands that report on background work. Their values are null until that work has run.
 const ASYNCHRONOUS: [&str; 4] = ["cluster status", "client list", "client show", "schedule status"];
@@ -93,7 +93,7 @@ fn read_shapes(text: &str) -> BTreeMap<String, Shape> {
 
 #[test]
 #[ignore = "needs many seconds of processor time"]
-fn commands_keep_the_json_keys_and_types_of_the_first_release() {
+fn commands_keep_the_json_keys_and_types_of_the_previous_release() {
     let current = tour::run_all();
     if std::env::var_os("NUTHATCH_TEST_RECORD").is_some() {
         fs::write(RECORDED, write_shapes(&current)).unwrap();

@@ -11,7 +11,6 @@ const HEAD: &str = "\
 
 [Policies](../backup/policies.md) shows how to set these fields, and the [policy reference](policy-reference.md#values) how to write
 their values. The defaults are those of Linux; `nuthatch policy fields` also prints those of Windows and macOS.
-Older clients [ignore some fields](upgrade-steps.md#what-needs-which-version).
 
 | Field | Can be set for | Default | Meaning |
 |---|---|---|---|

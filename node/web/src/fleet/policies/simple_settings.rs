@@ -180,7 +180,7 @@ impl SimpleSettings {
     /// Reads the inputs whose names begin with `prefix`. Returns `None` if the form lacks one.
     pub(crate) fn submitted(form: &SubmittedForm, prefix: &str) -> Option<Self> {
         let get = |name: &str| form.get(&format!("{prefix}{name}")).cloned();
-        let exclude = get("exclude")?;
+        let exclude = get("exclude").unwrap_or_default();
         Some(Self { folders: get("folders")?, exclude, when: get("when")?, time: get("time")?, keep: get("keep")? })
     }
 
