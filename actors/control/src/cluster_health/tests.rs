@@ -111,13 +111,19 @@ pub(super) fn change(change: impl Fn(usize, &mut NodeStatus)) -> ClusterIssues {
     check_health(&roster, &answers(&roster), UnixMillis(NOW))
 }
 
+/// Makes an orchestrator report that the peer at this index is silent.
+fn lose_peer(status: &mut NodeStatus, index: usize) {
+    status.peers[index].alive = false;
+    status.acknowledging_voters.as_mut().unwrap().remove(&(index as u64 + 1));
+}
+
 /// Takes these orchestrators offline.
 pub(super) fn silence(roster: &mut Roster, silent: &[usize]) {
     for (index, (_, status)) in roster.nodes.iter_mut().enumerate() {
         match status {
             Ok(status) if !silent.contains(&index) => {
                 for gone in silent {
-                    status.peers[*gone].alive = false;
+                    lose_peer(status, *gone);
                 }
             }
             _ => *status = Err(Failure::retry("cannot reach it: no answer")),
@@ -380,7 +386,12 @@ fn status_anomalies_cause_warnings() {
     warns(&change(|index, status| status.records.0[0] += (index == 0) as u8), &["records differ"]);
     warns(&change(|index, status| status.applied -= 900 * (index == 1) as u64), &["o2 is 900 changes behind"]);
     warns(&change(|index, status| status.keyset -= (index == 1) as u64), &["o2 still has keyset 3"]);
-    warns(&change(|index, status| status.peers[2].alive = index != 0), &["o1 cannot reach o3"]);
+    let cut_off = change(|index, status| {
+        if index == 0 {
+            lose_peer(status, 2);
+        }
+    });
+    warns(&cut_off, &["o1 cannot reach o3"]);
     warns(&change(|_, status| status.tokens_overused = 1), &["stolen", "token list"]);
     warns(&change(|_, status| status.leases_overdue = 2), &["2 leases"]);
     warns(&change(|_, status| status.suspect_objects = 3), &["3 objects", "verify"]);

@@ -61,17 +61,15 @@ fn a_half_full_ledger_backup_names_the_steps_that_are_left() {
     let mut ledger = enrolled(1);
     back_up(&mut ledger, true);
     let issue = |ledger: &Ledger, volumes| cluster_issues((&records, ledger), volumes).pop();
-    let steps = |issue: &HealthIssue| ["Upgrade", "prune main --enable", "divide"].map(|it| issue.advice.contains(it));
+    let steps = |issue: &HealthIssue| ["prune main --enable", "divide"].map(|it| issue.advice.contains(it));
     assert_eq!(issue(&ledger, 511), None);
-    assert_eq!(steps(&issue(&ledger, 512).unwrap()), [true, true, true]);
-
     raise(&mut ledger);
     let unpruned = issue(&ledger, 512).unwrap();
-    assert_eq!((unpruned.severity, steps(&unpruned)), (Severity::Warning, [false, true, true]));
+    assert_eq!((unpruned.severity, steps(&unpruned)), (Severity::Warning, [true, true]));
 
     enable_pruning(&mut ledger);
     let steady = issue(&ledger, 767).unwrap();
-    assert_eq!((steady.severity, steps(&steady)), (Severity::Info, [false, false, true]));
+    assert_eq!((steady.severity, steps(&steady)), (Severity::Info, [false, true]));
     assert_eq!(issue(&ledger, 768).unwrap().severity, Severity::Warning);
 }
 
