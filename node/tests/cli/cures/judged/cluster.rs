@@ -91,7 +91,10 @@ pub fn the_advised_steps_end_the_issues_of_orchestrators() {
 
     nodes[1].status.leader = None;
     nodes[2].status.leader = None;
-    nodes.cure(IssueKind::NoLeader, "check the network", |nodes| nodes[1].status.leader = nodes[0].status.leader);
+    nodes[0].status.acknowledging_voters = Some(nodes[0].status.leader.into_iter().collect());
+    nodes.cure(IssueKind::NoLeader, "check the network", |nodes| {
+        *nodes = keyset().orchestrators.iter().map(healthy).collect();
+    });
 
     nodes[0].inspection.importing = true;
     nodes.cure(IssueKind::Rebuilding, "run it again", |nodes| nodes[0].inspection.importing = false);
