@@ -21,6 +21,7 @@ const IMAGES: [&str; 4] = ["erofs", "iso9660", "squashfs", "udf"];
 const DEVICE_LEVELS_MAX: usize = 8;
 
 /// The mounts of the machine whose root directory is at `root`, by their paths on that machine.
+#[expect(clippy::disallowed_methods, reason = "this implements a trait of `env`")]
 pub fn of_machine(root: &Path) -> Vec<Mount> {
     let table = super::read().unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the mount table, so all top-level folders count as local");
@@ -53,7 +54,7 @@ fn classify(table: &MountTable, root: &Path, fstab: &[u8], is_pluggable: &dyn Fn
             MountKind::Virtual
         } else if name == "autofs" && configured_type.is_some_and(is_on_disk) {
             MountKind::Attached
-        } else if !is_on_disk(name) && !(entry.source.starts_with("/dev/") && entry.source != "/dev/fuse") {
+        } else if !(is_on_disk(name) || entry.source.starts_with("/dev/") && entry.source != "/dev/fuse") {
             MountKind::Network
         } else if is_pluggable(entry) {
             if is_permanent { MountKind::Attached } else { MountKind::Removable }
@@ -92,6 +93,7 @@ fn device_directory(mount: &MountEntry) -> PathBuf {
 
 /// Whether a block device, or one below it, is on USB or is a memory card. The attribute `removable` would miss USB
 /// disks, and include the hot-swap bays of servers.
+#[expect(clippy::disallowed_methods, reason = "this implements a trait of `env`")]
 fn is_pluggable(device: &Path, level: usize) -> bool {
     let Ok(device) = fs::canonicalize(device) else { return false };
     let is_on_usb = device.iter().any(|name| name.as_encoded_bytes().starts_with(b"usb"));
