@@ -247,7 +247,7 @@ impl SeriesChanges {
         self.past_backups.iter().filter(move |past| last.millis_since(past.at) <= KEEP_AFTER_CHANGE_MS)
     }
 
-    /// Whether the next snapshot, which has this coverage, is the first with the default exclusions of release 0.4.0.
+    /// Whether the next snapshot, which has this coverage, is the first with the corrected default exclusions.
     pub fn is_first_with_new_defaults(&self, coverage: &Coverage) -> bool {
         !self.has_corrected_defaults && coverage.mounted.contains(&Coverage::CORRECTED_DEFAULTS)
     }
