@@ -58,7 +58,7 @@ impl FromStr for EscrowKey {
 pub struct EscrowRecipient {
     /// The escrow key.
     pub key: EscrowKey,
-    /// Its hybrid key. Releases before 0.8.0 made none.
+    /// Its hybrid key. Old terms have none.
     pub hybrid: Option<HybridKey>,
 }
 
@@ -167,7 +167,7 @@ impl Escrow {
         self
     }
 
-    /// The time at which these terms were set. It is zero if a release before 0.8.0 has set them.
+    /// The time at which these terms were set. It is zero in old terms.
     pub fn set_at(&self) -> UnixMillis {
         self.more.read(WHAT, Self::SET_AT).ok().flatten().unwrap_or(UnixMillis(0))
     }

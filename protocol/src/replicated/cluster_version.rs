@@ -1,12 +1,10 @@
 //! Cluster versions (levels) of the log, which let orchestrators of different releases work together.
 //!
 //! Invariant: a level permanently defines the allowed contents of the log and of Raft snapshots. The log begins at the
-//! first level, and rises once every orchestrator in the roster has signed that it supports the next level. It never falls,
-//! so a program that does not support it must be upgraded.
+//! first level, and rises once every orchestrator in the roster has signed that it supports the next level. It never
+//! falls, so a program that does not support it must be upgraded.
 //!
 //! `control::ledger::replay_rules` has the rules of the earlier levels, and `WIRE.md` lists them all.
-//!   when it returns.
-//! - Level 13: whichever orchestrator leads, retention keeps the last consistent version of each torn path.
 
 use std::fmt;
 

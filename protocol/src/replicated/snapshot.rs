@@ -132,7 +132,7 @@ impl SnapshotRecord {
         self.more.get(Self::HELD).is_some()
     }
 
-    /// Whether it is held because files were lost or replaced after it. Before 0.8.0, every hold counts as such.
+    /// Whether it is held because files were lost or replaced after it.
     pub fn is_held_for_loss(&self) -> bool {
         self.is_held() && self.more.get(Self::HELD_FOR_GAP).is_none()
     }

@@ -56,8 +56,8 @@ pub async fn list_segments(
     Ok(wire::Page::of(segments))
 }
 
-/// Checks the changes that submitted records make to the locations of storages. A rebuild hands over the records as they
-/// were.
+/// Checks the changes that submitted records make to the locations of storages. A rebuild hands over the records as
+/// they were.
 pub fn check_location_changes(context: &Context, records: &[Record]) -> Result<(), Failure> {
     let set = context.records.set().read();
     let ledger = context.log.ledger().read();

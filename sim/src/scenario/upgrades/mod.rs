@@ -4,9 +4,9 @@
 //!
 //! The cluster begins with a fourth member that is too old for any backup, and is then lost.
 //!
-//! Checks: changes are refused until that member is removed, which the refusal allows. The cluster version rises only once the last orchestrator is upgraded. The old program refuses the newer log
-//! with an error that names the versions, and damages nothing. No acknowledged snapshot (I3) or record is lost, and all
-//! orchestrators agree (I2).
+//! Checks: changes are refused until that member is removed, which the refusal allows. The cluster version rises
+//! only once the last orchestrator is upgraded. The old program refuses the newer log with an error that names the
+//! versions, and damages nothing. No acknowledged snapshot (I3) or record is lost, and all orchestrators agree (I2).
 
 mod roles;
 

@@ -73,7 +73,7 @@ impl ClusterAssessment {
         add_issue_once(self.health.get_or_insert_default(), Some(IssueKind::Inconsistent));
     }
 
-    /// Adds that the last check has failed, unless the answer is recent enough to have the orchestrators' verdict on it.
+    /// Adds that the last check has failed, unless the answer is recent enough to include that.
     pub fn add_failed_check(&mut self, now: UnixMillis) {
         if !self.is_recent(now) {
             add_issue_once(self.health.get_or_insert_default(), Some(IssueKind::CheckFailed));

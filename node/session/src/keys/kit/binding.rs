@@ -50,7 +50,7 @@ impl PreparedRecoveryKey {
         let (binding_key, rest) = bytes.split_first_chunk()?;
         let hybrid = rest.get(..HybridKey::LEN).map(|hybrid| HybridKey(Blob(hybrid.to_vec())));
         let prepared = Self { recipient: EscrowRecipient { key, hybrid }, binding_key: BindingKey(*binding_key) };
-        // A release before 0.8.0 has written the binding key alone.
+        // An old file has the binding key alone.
         let is_intact = rest.is_empty() || prepared.encode().as_bytes() == text;
         is_intact.then_some(prepared)
     }
