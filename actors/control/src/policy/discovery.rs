@@ -35,7 +35,7 @@ pub fn searches_for_sources(client: &ClientStatus) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceDiscovery {
     system: System,
-    /// The paths that the search skips: those that a policy has removed from `sources`, and those of named jobs.
+    /// The paths that the search skips, because a policy has removed them from `sources`.
     pub skipped: BTreeSet<String>,
     /// The sources that a policy has added.
     named: Vec<String>,
@@ -46,10 +46,6 @@ impl PolicyLayers {
     pub fn discovery(&self) -> Option<SourceDiscovery> {
         let resolved = self.resolve();
         let mut skipped = resolved.removed_from_default_sources()?.clone();
-        for job in self.named_jobs() {
-            skipped.extend(job.layers.resolve().texts("sources"));
-        }
-
         let named = resolved.items("sources").iter().filter(|source| source.origin != SettingOrigin::Default);
         let named = named.map(|source| source.text.clone()).collect();
 
@@ -142,14 +138,16 @@ mod tests {
     }
 
     #[test]
-    fn sources_of_named_jobs_are_skipped_and_count_as_an_exclusion() {
-        let mut with_job = Layer::default();
-        set_job_section(&mut with_job, &"db".parse().unwrap(), layer(&["sources=/data/my db", "sources+=/srv/db"]));
-        let with_job = on(System::Linux, with_job);
-
-        assert_eq!(Vec::from_iter(with_job.discovery().unwrap().patterns()), [r"/data/my\ db"]);
-        assert_eq!(with_job.named_jobs()[0].layers.discovery(), None);
+    fn removed_source_is_skipped_and_that_of_a_named_job_is_not() {
         let plain = on(System::Linux, Layer::default());
-        assert!(with_job.may_exclude_more_than(&plain) && !plain.may_exclude_more_than(&with_job));
+        let removed = on(System::Linux, layer(&["sources-=/data/my db"]));
+        assert_eq!(Vec::from_iter(removed.discovery().unwrap().patterns()), [r"/data/my\ db"]);
+        assert!(removed.may_exclude_more_than(&plain) && !plain.may_exclude_more_than(&removed));
+
+        let mut with_job = Layer::default();
+        set_job_section(&mut with_job, &"db".parse().unwrap(), layer(&["sources=/data/db"]));
+        let with_job = on(System::Linux, with_job);
+        assert_eq!(with_job.discovery(), plain.discovery());
+        assert_eq!(with_job.named_jobs()[0].layers.discovery(), None);
     }
 }

@@ -43,6 +43,8 @@ pub(super) const PROBES_IN_FLIGHT: usize = 16;
 pub enum RefreshScope {
     /// The primaries that are due.
     Primaries,
+    /// The primaries that have yet to answer for the first time, and may still be starting.
+    StartingPrimaries,
     /// The copies that are due.
     Copies,
     /// All primaries, and the copies that answered last time. A person must not wait for an unplugged disk. A copy with a
@@ -72,10 +74,15 @@ impl WatchedLocation {
     fn is_in(&self, scope: RefreshScope, now: Duration) -> bool {
         match scope {
             RefreshScope::Primaries => self.is_primary && self.is_due(now),
+            RefreshScope::StartingPrimaries => self.is_primary && !self.probe.has_ever_answered && !self.is_down(now),
             RefreshScope::Copies => !self.is_primary && self.is_due(now),
             RefreshScope::Online => self.is_primary || self.has_role || self.probe.outage.is_none(),
             RefreshScope::Location(repository, slot) => self.repository == repository && self.slot == slot,
         }
+    }
+
+    fn is_down(&self, now: Duration) -> bool {
+        self.probe.outage.as_ref().is_some_and(|(since, _)| *since + OUTAGE_GRACE <= now)
     }
 
     /// Whether to ask this location again. A bucket that answers is asked rarely. A built-in or unreachable location is
@@ -144,6 +151,7 @@ async fn probe_location(context: &Context, location: WatchedLocation) {
         match answer {
             Ok(reading) => {
                 probe.outage = None;
+                probe.has_ever_answered = true;
                 probe.findings.space = reading;
                 probe.findings.is_emptied = false;
                 // The marker is the first object of a copy that is filled again, and shows nothing about the others.
@@ -212,8 +220,7 @@ pub(super) fn storage_states(context: &Context) -> BTreeMap<RepositoryId, Storag
     let issues = context.health.issues.read();
     let state = |primary: WatchedLocation| {
         let reading = primary.probe.findings.space;
-        let is_down = primary.probe.outage.is_some_and(|(since, _)| since + OUTAGE_GRACE <= now);
-        let state = if is_down && issues.has_issue(&IssueKind::StorageUnreachable, &primary.storage_name) {
+        let state = if primary.is_down(now) && issues.has_issue(&IssueKind::StorageUnreachable, &primary.storage_name) {
             StorageAvailability::Unreachable
         } else if reading.is_full {
             StorageAvailability::Full

@@ -101,6 +101,10 @@ pub async fn list_clients(
 ) -> Result<wire::Page<wire::ClientStatus>, Failure> {
     context.log.catch_up().await?;
     let calling_machine = if let CallerRole::Client(client) = caller.standing { Some(client) } else { None };
+    if calling_machine.is_some() {
+        // Without the free space, its allowance would let in a disk of any size.
+        health::storages::refresh(context, health::storages::RefreshScope::StartingPrimaries).await;
+    }
     let mut judge = health::judge_with_copies(context);
     let now = context.now();
     let connected_keys: BTreeSet<PublicKey> =

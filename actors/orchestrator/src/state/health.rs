@@ -58,6 +58,7 @@ pub struct LocationProbe {
     /// The start of the current outage, and the latest error.
     pub outage: Option<(Duration, String)>,
     pub asked_at: Option<Duration>,
+    pub has_ever_answered: bool,
 }
 
 pub type BackupReports = BTreeMap<ClientId, ProgressEntry<BackupWithSpeed>>;
