@@ -278,6 +278,28 @@ async fn directory_that_never_pauses_is_reported_alone_unless_the_policy_allows_
 }
 
 #[tokio::test]
+async fn directory_whose_files_are_renamed_without_a_pause_is_reported_and_has_them_all() {
+    for calls_per_move in [7, 12, 30] {
+        let mut world = world();
+        let count = 40;
+        for number in 0..count {
+            world.files.write(format!("/src/z/deep/{number}-0"), format!("message {number}"));
+        }
+        let before = contents(&world.files, "/src");
+        run_program(&world, move |program, call, _, _| {
+            let (turn, number) = (call / calls_per_move / count, call / calls_per_move * 17 % count);
+            if call % calls_per_move == 0 {
+                program.rename(&format!("/src/z/deep/{number}-{turn}"), &format!("/src/z/deep/{number}-{}", turn + 1));
+            }
+        });
+        let outcome = world.backup(&["/src"]).await;
+        assert_eq!(problem_paths(&outcome), ["/src/z/deep"]);
+        let restored = restored(&world).await;
+        assert!(before.values().all(|data| restored.values().any(|other| other == data)), "{calls_per_move}");
+    }
+}
+
+#[tokio::test]
 async fn files_that_keep_moving_to_a_distant_directory_are_all_stored() {
     for calls_per_move in [3, 20, 45, 70] {
         let mut world = world();

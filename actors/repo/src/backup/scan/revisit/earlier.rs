@@ -16,8 +16,8 @@ pub struct EarlierVersion {
     awaited_node: Option<Branch>,
     /// Whether the round reads the directory again. Otherwise it only passes through to directories below it.
     pub is_read_again: bool,
-    /// Whether it is in an online copy, and so only gains names.
-    pub is_online: bool,
+    /// Whether the round drops and replaces nothing in it, because it is in an online copy or has never settled.
+    pub only_gains_names: bool,
     /// Whether this is its first revisit.
     pub is_first_revisit: bool,
     pub visit: DirectoryVisit,
@@ -51,7 +51,7 @@ impl EarlierVersion {
             cursor: ParentCursor::new(vec![content]),
             awaited_node: None,
             is_read_again,
-            is_online: false,
+            only_gains_names: false,
             is_first_revisit: !visit.is_complete,
             visit,
             replaced: None,

@@ -85,7 +85,7 @@ pub struct Revisits {
     route: BTreeSet<DirectoryId>,
     /// The active directories that the current round has read, or has found to be out of date.
     visited: BTreeSet<DirectoryId>,
-    /// The directories that were still changing when their rounds ran out.
+    /// The directories that were still changing when their rounds ran out. They only receive missing entries after that.
     unsettled: BTreeSet<DirectoryId>,
     /// The directories in which the last recheck has found missing entries.
     arrivals: Vec<DirectoryId>,
@@ -169,10 +169,13 @@ impl Revisits {
         self.pending.contains(&id)
     }
 
+    pub fn is_unsettled(&self, id: DirectoryId) -> bool {
+        self.unsettled.contains(&id)
+    }
+
     /// Starts to read a directory again. Returns its previous visit, which is empty if it was not active.
     pub fn begin_revisit(&mut self, id: DirectoryId) -> DirectoryVisit {
         self.pending.remove(&id);
-        self.unsettled.remove(&id);
         self.active.remove(&id).unwrap_or_default()
     }
 
@@ -208,7 +211,7 @@ impl Revisits {
             self.active.remove(&id);
         }
 
-        let visited = Vec::from_iter(std::mem::take(&mut self.visited));
+        let visited = Vec::from_iter(std::mem::take(&mut self.visited).difference(&self.unsettled).copied());
         for group in neighbourhoods(&self.tree, &visited) {
             let has_given_up_data =
                 group.iter().filter_map(|id| self.active.get(id)).any(DirectoryVisit::has_given_up_data);

@@ -94,7 +94,10 @@ impl SourceScanner {
             return EarlierVersion::new(content, false, DirectoryVisit::default());
         }
         self.revisits.tree.get_mut(id).stamp = None;
-        EarlierVersion::new(content, true, self.revisits.begin_revisit(id))
+        let mut version = EarlierVersion::new(content, true, self.revisits.begin_revisit(id));
+        // Each new listing of a directory that never pauses would lose other files.
+        version.only_gains_names = !is_replaced && self.revisits.is_unsettled(id);
+        version
     }
 
     /// Takes the previous round's version of a subdirectory that is about to be entered. If the round only passes through
@@ -120,7 +123,7 @@ impl SourceScanner {
     /// Gives the directory just entered its version from the previous round.
     pub(super) fn set_earlier_version(&mut self, earlier: Option<EarlierVersion>) {
         let Some(mut earlier) = earlier else { return };
-        earlier.is_online = self.stack.files().is_in_online_copy(self.stack.current_path());
+        earlier.only_gains_names |= self.stack.files().is_in_online_copy(self.stack.current_path());
         // An online copy is read again only because its program has asked for that.
         let is_verified = earlier.is_read_again && self.revisits.matters_inside(self.stack.current_path());
         if let Some(frame) = self.stack.current_mut() {
@@ -153,7 +156,7 @@ impl SourceScanner {
         };
         let Some(entry) = earlier.take_entry(&name) else { return ControlFlow::Break(None) };
 
-        if earlier.is_frozen(&name) || earlier.is_online {
+        if earlier.is_frozen(&name) || earlier.only_gains_names {
             frame.omitted_names.begin_visit(&name);
             self.take_over_absent(entry);
             return ControlFlow::Break(None);
@@ -175,7 +178,7 @@ impl SourceScanner {
         let Some(earlier) = &mut frame.earlier else { return false };
         let is_frozen = earlier.is_frozen(name);
         let Some(entry) = earlier.take_entry(name) else { return is_frozen };
-        let is_frozen = is_frozen || earlier.is_online;
+        let is_frozen = is_frozen || earlier.only_gains_names;
 
         let subdirectory = self.revisits.tree.child(frame.id, &name.0);
         let must_visit = match subdirectory {
