@@ -258,7 +258,22 @@ mariadb_obstacles() {
     nuthatch restore "$(jq -r .snapshot backup.json):/srv/db" /srv/db --overwrite always --delete --yes
     ls /srv/db/data/nuthatch-dump.sql /srv/db/data/ibdata1 /srv/db/data/bank/payer.ibd /srv/db/data/later/numbers.ibd
     back_up_and_restore
+    grep 'are in a dump' restore.log
     check_mariadb
+
+    # shellcheck disable=SC2016 # these quotes are SQL's
+    mysql_in live -e 'CREATE DATABASE `top-secret`'
+    nuthatch backup /srv/db --exclude 'top*secret' --exclude '/srv/db/data/later/*'
+    nuthatch dump latest:/srv/db/data/nuthatch-dump.sql >narrow.sql
+    grep '^CREATE DATABASE .*bank' narrow.sql
+    if grep -e top-secret -e 'DATABASE .*later' narrow.sql; then exit 1; fi
+
+    # The dump that was restored in place is older than the tables beside it.
+    cp -a /srv/empty /srv/copy
+    cp /srv/db/data/nuthatch-dump.sql /srv/copy
+    nuthatch backup /srv/copy
+    nuthatch restore latest:/srv/copy /srv/copy-out >restore.log 2>&1
+    if grep 'are in a dump' restore.log; then exit 1; fi
 
     # This server has no grants, and an absolute link that only it can follow leads to its socket.
     install -d /srv/container /srv/inside

@@ -427,7 +427,7 @@ impl WriterState {
         let (excluded, excluded_files) = if complete {
             let (excluded, mut total) =
                 Box::pin(self.predecessor.measure_newly_excluded(&self.context, &self.run)).await?;
-            self.predecessor.add_replaced_by_online_copies(&mut total, &stats);
+            self.predecessor.add_replaced_by_online_copies(&mut total, &stats, &problems);
             (excluded, total)
         } else {
             Default::default()

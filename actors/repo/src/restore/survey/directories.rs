@@ -37,6 +37,9 @@ impl TargetSurvey {
             || matches!(state, DirectoryState::Existing(_))
                 && kept.is_none()
                 && self.rights.transfers_ownership(wanted);
+        if let Some(parent) = self.stack.last_mut() {
+            parent.has_server_tables |= path.ends_with("mysql");
+        }
         self.stack.push(SurveyFrame {
             path,
             state,
@@ -45,6 +48,7 @@ impl TargetSurvey {
             journals: JournalTracker::default(),
             entry_swap_risk,
             is_given_away,
+            has_server_tables: false,
         });
     }
 

@@ -33,7 +33,7 @@ impl TargetSurvey {
     /// kept until the last. Returns `None` if the file is skipped.
     pub(super) fn plan_part(&mut self, path: PathBuf, part: FilePart) -> Option<PlannedPart> {
         if part.is_first {
-            if path.ends_with(env::files::DUMP_FILE) {
+            if path.ends_with(env::files::DUMP_FILE) && self.stack.last().is_none_or(|frame| !frame.has_server_tables) {
                 self.outcome.database_dumps.push(path.clone());
             }
             self.unfinished_file = self.decide_file(&path, &part).unwrap_or_else(|error| {

@@ -67,6 +67,8 @@ struct SurveyFrame {
     /// Whether this restore assigns it or an ancestor to another user, who could swap its entries after an
     /// interruption.
     is_given_away: bool,
+    /// Whether it gets the system tables of a MariaDB or MySQL server. A dump beside those is a leftover.
+    has_server_tables: bool,
 }
 
 /// The state of a directory in the target.
@@ -113,6 +115,7 @@ impl TargetSurvey {
                 journals: JournalTracker::default(),
                 entry_swap_risk: prepared.entry_swap_risk,
                 is_given_away,
+                has_server_tables: false,
             }],
             unfinished_file: None,
             resumable: None,

@@ -16,7 +16,10 @@ use std::{
     sync::Arc,
 };
 
-use ::env::files::{DUMP_FILE, Directory, Name};
+use ::env::{
+    files::{DUMP_FILE, Directory, Name},
+    host::OnlineCopyScope,
+};
 use rustix::{
     fs::{Mode, OFlags},
     process::{Pid, Signal, geteuid, kill_process_group},
@@ -49,10 +52,15 @@ pub struct Dump {
 
 impl Dump {
     /// Dumps a server. The error has the cause and the next step.
-    pub fn make(server: &ServerProcess, client_dir: Option<&Path>, limit: &TimeLimit<'_>) -> Result<Self, String> {
+    pub fn make(
+        server: &ServerProcess,
+        excluded: &[String],
+        client_dir: Option<&Path>,
+        limit: &TimeLimit<'_>,
+    ) -> Result<Self, String> {
         let socket =
             server.open_socket().or(Err("its server has no Unix socket for a dump: set `socket` in its options"))?;
-        Self::run_script(server, socket, client_dir, limit).unwrap_or_else(|error| {
+        Self::run_script(server, socket, excluded, client_dir, limit).unwrap_or_else(|error| {
             let step = match error.kind() {
                 io::ErrorKind::StorageFull => "free some space on its disk",
                 _ => "back it up from a file system snapshot, or with the preset `database`",
@@ -65,6 +73,7 @@ impl Dump {
     fn run_script(
         server: &ServerProcess,
         socket: (PathBuf, File),
+        excluded: &[String],
         client_dir: Option<&Path>,
         limit: &TimeLimit<'_>,
     ) -> io::Result<Result<Self, String>> {
@@ -74,6 +83,7 @@ impl Dump {
         output.set_read_timeout(Some(POLL_INTERVAL))?;
         errors.set_nonblocking(true)?;
         let mut script = command(server, socket)?
+            .env("EXCLUDED", excluded.join(" "))
             .stdout(OwnedFd::from(script_output))
             .stderr(OwnedFd::from(script_errors))
             .spawn()?;
@@ -115,6 +125,24 @@ pub fn is_replaced(data_directory: &dyn Directory, name: Name<'_>) -> bool {
         Ok(names) => text.starts_with('#') || names.iter().any(is_database_file),
         Err(_) => ENGINE_FILES.iter().any(|start| text.starts_with(start)),
     }
+}
+
+/// The directories of the databases that a pattern excludes. The server escapes all other characters in their names.
+pub fn excluded_databases(server: &ServerProcess, data: &dyn Directory, scope: &OnlineCopyScope<'_>) -> Vec<String> {
+    let paths = server.possible_paths(Path::new(""));
+    let is_read =
+        |name: &str| paths.iter().any(|path| !(scope.walked_paths)(&path.join(name).join("db.opt")).is_empty());
+    let is_database = |name: &str| {
+        name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_@".contains(letter))
+            && Name::new(name).and_then(|name| data.directory(name)).is_ok()
+    };
+    let names = data.names().unwrap_or_default();
+    names
+        .iter()
+        .filter_map(|name| name.to_str())
+        .filter(|name| is_database(name) && !is_read(name))
+        .map(Into::into)
+        .collect()
 }
 
 /// The command that runs the script as the server's user. Its own session keeps that user away from our terminal.

@@ -162,7 +162,10 @@ impl OnlineCopy {
         let limit = TimeLimit::new(time_for_size.min(time_max), &keeps_going);
         let method = match server.engine {
             Engine::Postgresql => BaseBackup::begin(server, &limit).map(Method::BaseBackup),
-            Engine::Mariadb => mariadb::Dump::make(server, client_dir, &limit).map(Method::Dump),
+            Engine::Mariadb => {
+                let excluded = mariadb::excluded_databases(server, &*parts[0].directory, scope);
+                mariadb::Dump::make(server, &excluded, client_dir, &limit).map(Method::Dump)
+            }
         };
         let with_target = |role: PathBuf| server.resolve(&role).ok().map(|target| (role, target));
         Self {

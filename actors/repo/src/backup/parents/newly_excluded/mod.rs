@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use protocol::{
     format::{
-        manifest::{BackupStats, ExcludedFiles},
+        manifest::{BackupStats, ExcludedFiles, PathProblem},
         tree::{Directory, Entry, EntryContent, Names},
     },
     limits,
@@ -28,6 +28,7 @@ use crate::{
     error::{RepoError, RepoErrorKind},
     index::IndexSegments,
     paths,
+    problems::FileProblems,
     view::{SnapshotView, snapshot::Snapshot},
 };
 
@@ -38,7 +39,7 @@ pub struct LastCompleteSnapshot {
     excluded_files: ExcludedFiles,
     /// The snapshot and the revision of the policy, if the exclusions have changed since.
     exclusions_changed_since: Option<(Box<Snapshot>, u64)>,
-    /// Its totals, if it has the live files of databases that this backup is the first to copy online.
+    /// Its totals, if it has the live files of databases that this backup tries to copy online.
     before_online_copies: Option<BackupStats>,
 }
 
@@ -49,12 +50,17 @@ fn predates_online_copies(program: &str) -> bool {
     minor_version.is_some_and(|minor| minor < 9)
 }
 
+fn lacks_online_copy(problems: &[PathProblem]) -> bool {
+    problems.iter().any(|problem| problem.reason.starts_with(FileProblems::NO_ONLINE_COPY))
+}
+
 impl LastCompleteSnapshot {
     pub fn new(snapshot: Option<Box<Snapshot>>, rules: &BackupRules) -> Self {
         let Some(snapshot) = snapshot else { return Self::default() };
         let excluded_files = snapshot.manifest.excluded_files();
         let torn_paths = snapshot.commit.torn_paths.clone();
-        let has_live_databases = rules.has_online_copies && predates_online_copies(&snapshot.manifest.program);
+        let has_live_databases = rules.has_online_copies
+            && (predates_online_copies(&snapshot.manifest.program) || lacks_online_copy(&snapshot.manifest.problems));
         let before_online_copies = has_live_databases.then_some(snapshot.manifest.stats);
         let changed = match rules.policy_revision {
             Some(revision) if !rules.match_manifest(&snapshot.manifest) => Some((snapshot, revision)),
@@ -63,10 +69,15 @@ impl LastCompleteSnapshot {
         Self { torn_paths, excluded_files, exclusions_changed_since: changed, before_online_copies }
     }
 
-    /// Adds what the first online copies have replaced to a running total of excluded files. Otherwise a restore would
+    /// Adds the live files that online copies have replaced to a running total of excluded files. Otherwise a restore would
     /// warn of a loss, and recommend the snapshot with the inconsistent files.
-    pub fn add_replaced_by_online_copies(&self, total: &mut ExcludedFiles, stats: &BackupStats) {
-        if let Some(before) = &self.before_online_copies {
+    pub fn add_replaced_by_online_copies(
+        &self,
+        total: &mut ExcludedFiles,
+        stats: &BackupStats,
+        problems: &FileProblems,
+    ) {
+        if let Some(before) = self.before_online_copies.filter(|_| !lacks_online_copy(&problems.listed)) {
             let unchanged_bytes = stats.bytes_source.saturating_sub(stats.bytes_read);
             total.files = total.files.saturating_add(before.files.saturating_sub(stats.files_unchanged));
             total.bytes = total.bytes.saturating_add(before.bytes_source.saturating_sub(unchanged_bytes));
