@@ -10,7 +10,7 @@ use control::{
 };
 use probe::Point;
 use protocol::{
-    failure::Failure,
+    failure::{Code, Failure},
     record::Orchestrator,
     wire::{Hello, Inspect, Readiness},
 };
@@ -70,7 +70,11 @@ impl ClusterLink {
             let (peer, orchestrator) = self.dial_and_verify(&address).await?;
             require_this_release(&peer).map(|()| (address, peer, orchestrator))
         });
-        first_success(dials).await.map_err(|_| refusal)
+        // An orchestrator that did not answer may be an upgraded one that is restarting.
+        first_success(dials).await.map_err(|failure| match failure.code {
+            Code::Retry => Failure::retry(refusal.message),
+            _ => refusal,
+        })
     }
 
     /// Makes the next call use another orchestrator, unless a failover has happened since the report `since`.

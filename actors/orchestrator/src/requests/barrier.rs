@@ -32,8 +32,6 @@ pub async fn check_call(context: &Context, request: &Request) -> Result<(), Fail
         | Request::RecordRuns(_)
         | Request::DepositKeyRing(_)
         | Request::ReplaceKeys(_)
-        | Request::FindByToken(_)
-        | Request::AdmitReader(_)
         | Request::Rotate(_)
         | Request::PutShare(_)
         | Request::AmendPolicies(_)
@@ -44,6 +42,8 @@ pub async fn check_call(context: &Context, request: &Request) -> Result<(), Fail
         | Request::TestLocks(_)
         | Request::BeginRebuild(_)
         | Request::Import(_) => await_served_version(context).await,
+        // A restore on another machine needs these. The leader refuses their commands if the version is too low.
+        Request::FindByToken(_) | Request::AdmitReader(_) => await_served_version(context).await.or(Ok(())),
         _ => Ok(()),
     }
 }

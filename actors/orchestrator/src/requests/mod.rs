@@ -45,7 +45,7 @@ use crate::{
     health::{progress, status},
 };
 
-/// The number and interval of polls while a new cluster raises its version.
+/// Answers calls. Clones share what is under way.
 #[derive(Clone)]
 pub struct RequestHandlers {
     pub context: Context,

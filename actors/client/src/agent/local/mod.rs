@@ -335,6 +335,9 @@ fn saved_status(
     };
 
     status = status.with_jobs(&jobs::health_of_jobs(&all_runs, answer.as_ref(), is_scheduled, env.clock.now()));
+    if log.last_check.as_ref().is_some_and(|last| last.run.failed.is_some()) {
+        answer.get_or_insert_with(|| ClusterAssessment::new(UnixMillis(0), None)).add_failed_check(env.clock.now());
+    }
     if let Some(assessment) = &mut answer {
         // The reports of a recovery and of torn files may not have reached the orchestrators.
         if crate::UnfinishedRecovery::load(env).is_some() {
@@ -343,9 +346,6 @@ fn saved_status(
         let is_job_torn = all_runs.iter().any(|(_, runs)| runs.torn_files > 0);
         if is_job_torn || crate::runs::torn_files::totals(env) != Default::default() {
             assessment.add_torn_files();
-        }
-        if log.last_check.as_ref().is_some_and(|last| last.run.failed.is_some()) {
-            assessment.add_failed_check(env.clock.now());
         }
         status.more.set(ClusterAssessment::EXTENSION, &*assessment);
     }

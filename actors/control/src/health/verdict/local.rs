@@ -44,7 +44,7 @@ pub fn without_texts(health: Health) -> Health {
 /// The orchestrators' last answer to a machine about its own health. The agent saves it, and gives it to its users.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterAssessment {
-    /// The time of the answer, by the machine's clock.
+    /// The time of the answer, by the machine's clock. It is 0 if this has only the machine's own findings.
     pub at: UnixMillis,
     /// The health, without the machine's report.
     pub health: Option<Health>,
@@ -186,7 +186,9 @@ impl LocalVerdict {
             status.more.read("status", ClusterAssessment::EXTENSION).ok().flatten();
         let home = status.more.read("status", HomeCoverage::EXTENSION).ok().flatten();
         let knowledge = match &assessment {
-            None | Some(ClusterAssessment { health: None, .. }) => AssessmentAge::Absent,
+            None | Some(ClusterAssessment { health: None, .. } | ClusterAssessment { at: UnixMillis(0), .. }) => {
+                AssessmentAge::Absent
+            }
             Some(assessment) if status.is_connected && assessment.is_recent(now) => AssessmentAge::Current,
             Some(assessment) => AssessmentAge::AsOf(assessment.at),
         };
