@@ -283,7 +283,7 @@ async fn directory_whose_files_are_renamed_without_a_pause_is_reported_and_has_t
         let mut world = world();
         let count = 40;
         for number in 0..count {
-            world.files.write(format!("/src/z/deep/{number}-0"), format!("message {number}"));
+            world.files.write(format!("/src/z/deep/{number}-0"), "m".repeat(number + 1));
         }
         let before = contents(&world.files, "/src");
         run_program(&world, move |program, call, _, _| {

@@ -235,11 +235,8 @@ pub fn disk_waiting(client: &str, waiting: &WaitingDisks) -> HealthIssue {
     let others =
         if waiting.count > 1 { format!(" (one of {} disks or folders)", waiting.count) } else { String::new() };
     ProblemText::new(format!("{path} is not backed up{others}, because the storage has too little space."))
-        .step(format!(
-            "Run {} to back it up all the same, or {} to do without it.",
-            Cure::SetForClient(client, &format!("sources+={path}")),
-            Cure::SetForClient(client, &format!("exclude+={path}"))
-        ))
+        .step(format!("To back it up all the same, run {}.", Cure::SetForClient(client, &format!("sources+={path}"))))
+        .otherwise(format!("To do without it, run {}.", Cure::SetForClient(client, &format!("exclude+={path}"))))
         .otherwise("Or enlarge the storage or the quota, and the next backup includes it.")
         .into_issue(IssueKind::DiskWaiting)
 }

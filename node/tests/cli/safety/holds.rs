@@ -153,10 +153,10 @@ fn assert_held_while_lost(machine: &Member<'_>, back_up: impl Fn(), lose: impl F
     for _ in 0..2 {
         back_up();
     }
-    assert_eq!((kept(machine, ""), is_reported(machine)), (vec![true, false, true], true));
+    assert_eq!((kept(machine, "retention"), is_reported(machine)), (vec![true, false, true], true));
     repair();
     back_up();
-    assert_eq!((kept(machine, ""), is_reported(machine)), (vec![false, false, false, true], false));
+    assert_eq!((kept(machine, "retention"), is_reported(machine)), (vec![false, false, false, true], false));
 }
 
 fn back_up(machine: &Member<'_>) {
