@@ -105,6 +105,10 @@ impl Nodes {
             prefix: PREFIX.into(),
             virtual_host: false,
             ca_certificates: Vec::new(),
+            flags: 0,
+            locations: None,
+            capacity: None,
+            public: None,
             more: Default::default(),
             credential: Default::default(),
         }

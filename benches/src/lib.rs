@@ -58,6 +58,8 @@ pub fn domain() -> Domain {
         chunker: Chunker::default(),
         codec: Codec::default(),
         generation: 0,
+        escrow: None,
+        is_removed: false,
         more: Default::default(),
         index: Default::default(),
     }

@@ -23,7 +23,7 @@ fuzz_target!(|data: &[u8]| {
         let name = "fuzz".into();
         let orchestrators = Vec::new();
         let more = Default::default();
-        let keyset = Keyset { name, admins, orchestrators, founds: true, more };
+        let keyset = Keyset { name, admins, orchestrators, founds: true, release_key: None, more };
         let keyset = Record::sign(&signer(), cluster, Version::first(1), Payload::Keyset(keyset));
         let admit = Command::AdmitKeyset { keyset: keyset.signed().clone() };
         let mut ledger = Ledger::new(cluster, root, 1);

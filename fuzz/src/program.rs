@@ -26,7 +26,7 @@ pub fn domain() -> Domain {
         codec: Codec::Zstd(1),
         generation: 0,
         index: Default::default(),
-        more: Default::default(),
+        escrow: None, is_removed: false, more: Default::default(),
     }
 }
 

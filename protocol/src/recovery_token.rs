@@ -48,7 +48,7 @@ impl RecoveryToken {
     /// Decrypts the welcome with the secrets of a key ring. Success also authenticates the domain and the
     /// `RecoveryTerms` in `terms`.
     pub fn decrypt_welcome(&self, terms: &TokenTerms, known: &Welcome) -> Result<Welcome, DecodeError> {
-        let recovery = terms.recovery().ok_or_else(|| malformed("its token is not a recovery token"))?;
+        let recovery = terms.recovery.ok_or_else(|| malformed("its token is not a recovery token"))?;
         self.0.decrypt_welcome(&*members_secret(&recovery, known)?, &terms.domain, &terms.welcome)
     }
 

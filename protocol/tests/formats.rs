@@ -140,6 +140,12 @@ fn manifest() -> Manifest {
         users: vec![Owner { id: 1000, name: Blob(b"u".to_vec()) }],
         groups: vec![Owner { id: 100, name: Blob(b"users".to_vec()) }],
         problems: vec![PathProblem { path: "/home/u/locked".into(), reason: "permission denied".into() }],
+        readings: None,
+        origin: None,
+        cloud_kept: None,
+        lease_granted_at: None,
+        excluded_files: Default::default(),
+        original: None,
         more: Default::default(),
         root: Entry::new(Blob::default(), attributes(), EntryContent::Directory { content: branches() }),
         stats: BackupStats {
@@ -211,6 +217,8 @@ fn ring() -> Ring {
         codec: Codec::Zstd(3),
         generation: 1,
         index: Default::default(),
+        escrow: None,
+        is_removed: false,
         more: Default::default(),
     };
     let generations = vec![Generation { number: 1, cipher: Cipher::Aes256Gcm, secret: [13; 32] }];
@@ -547,6 +555,7 @@ fn ledger_head() -> ledger::LedgerBackupHead {
         name: "one".into(),
         address: "one:7300".into(),
         voter: 4,
+        public: None,
         more: Default::default(),
     };
     let keyset = Keyset {
@@ -554,6 +563,7 @@ fn ledger_head() -> ledger::LedgerBackupHead {
         admins: Vec::new(),
         orchestrators: vec![orchestrator],
         founds: true,
+        release_key: None,
         more: Default::default(),
     };
     let version = Version { keyset: 4, counter: 0 };
@@ -585,6 +595,7 @@ fn golden_address() {
         node: NodeId([5; 16]),
         named: None,
         seen: Some("192.0.2.9:7300".into()),
+        earlier: None,
         more: Default::default(),
     };
     let version = Version { keyset: 2, counter: 3 };
@@ -735,7 +746,7 @@ fn windows_and_macos_extensions_keep_their_bytes() {
     for (system, golden) in systems.into_iter().zip(origins) {
         let mut manifest = Manifest { more: Default::default(), ..manifest() };
         manifest.set_origin(system, NotStoredCounts { cloud_only: 300, with_streams: 5, cloud_kept: 0 });
-        assert_eq!((&*codec::encode(&manifest.more), manifest.system()), (golden, system));
+        assert_eq!((&*codec::encode(&manifest.extensions()), manifest.system()), (golden, system));
     }
 }
 
@@ -751,10 +762,10 @@ fn usn_and_cloud_only_extensions_keep_their_bytes() {
     let not_stored = NotStoredCounts { cloud_only: 1, with_streams: 2, cloud_kept: 3 };
     let mut manifest = Manifest { more: Default::default(), ..manifest() };
     manifest.set_origin(System::Windows, not_stored);
-    assert!(!manifest.locates_cloud_only());
+    assert!(!manifest.cloud_kept.is_some());
     manifest.set_cloud_kept(not_stored);
-    assert_eq!(codec::encode(&manifest.more), [2, 20, 3, 1, 1, 2, 30, 1, 3]);
-    assert_eq!((manifest.not_stored(), manifest.locates_cloud_only()), (not_stored, true));
+    assert_eq!(codec::encode(&manifest.extensions()), [2, 20, 3, 1, 1, 2, 30, 1, 3]);
+    assert_eq!((manifest.not_stored(), manifest.cloud_kept.is_some()), (not_stored, true));
 }
 
 #[test]
@@ -1038,11 +1049,22 @@ fn golden_hybrid_escrow() {
 
     let root = Signer::from_seed(&[1; 32]);
     let domain = DomainId([2; 16]);
-    let plain = Escrow { cluster: ClusterId([6; 32]), domain, key: recipient.key, more: Default::default() };
-    let terms = plain.clone().with_hybrid_key(recipient.hybrid.as_ref().unwrap()).with_set_at(UnixMillis(5));
+    let plain = Escrow {
+        cluster: ClusterId([6; 32]),
+        domain,
+        key: recipient.key,
+        binding: None,
+        hybrid: None,
+        set_at: Default::default(),
+        more: Default::default(),
+    };
+    let terms = Escrow {
+        set_at: UnixMillis(5),
+        ..Escrow { hybrid: Some(recipient.hybrid.as_ref().unwrap().clone()), ..plain.clone() }
+    };
     let signed = codec::decode("escrow", &golden("hybrid-escrow", &codec::encode(&terms.sign(&root)))).unwrap();
     let verified = Escrow::verify(&signed, &root.public(), &domain).unwrap();
-    assert_eq!((verified.recipient(), verified.set_at()), (recipient, UnixMillis(5)));
+    assert_eq!((verified.recipient(), verified.set_at), (recipient, UnixMillis(5)));
 
     // Only the root can sign the same terms without the hybrid key.
     let stripped = Signed { body: plain.sign(&root).body, ..signed };

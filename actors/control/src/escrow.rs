@@ -34,7 +34,7 @@ impl EscrowConsent {
 /// never replace a hybrid key: the machine keeps it for the same escrow key, and refuses another escrow key.
 pub fn terms_without_downgrade(offered: Escrow, pinned: Option<Escrow>) -> Option<Escrow> {
     match pinned {
-        Some(pinned) if !offered.is_hybrid() && offered.set_at() < pinned.set_at() => {
+        Some(pinned) if !offered.is_hybrid() && offered.set_at < pinned.set_at => {
             (offered.key == pinned.key).then_some(pinned)
         }
         _ => Some(offered),
@@ -43,7 +43,7 @@ pub fn terms_without_downgrade(offered: Escrow, pinned: Option<Escrow>) -> Optio
 
 /// Whether a domain's escrow key is a recovery key, so that lists can give it that name.
 pub fn has_recovery_key(domain: Option<&Domain>) -> bool {
-    domain.and_then(Domain::unverified_escrow).is_some_and(|escrow| escrow.binding().is_some())
+    domain.and_then(Domain::unverified_escrow).is_some_and(|escrow| escrow.binding.is_some())
 }
 
 #[cfg(test)]
@@ -59,13 +59,21 @@ mod tests {
 
     fn terms(key: u8, set_at: u64) -> Escrow {
         let key = EscrowKey(EncryptionKey([key; 32]));
-        let terms = Escrow { cluster: ClusterId([1; 32]), domain: DomainId([2; 16]), key, more: Default::default() };
-        terms.with_set_at(UnixMillis(set_at))
+        let terms = Escrow {
+            cluster: ClusterId([1; 32]),
+            domain: DomainId([2; 16]),
+            key,
+            binding: None,
+            hybrid: None,
+            set_at: Default::default(),
+            more: Default::default(),
+        };
+        Escrow { set_at: UnixMillis(set_at), ..terms }
     }
 
     #[test]
     fn only_newer_terms_take_a_hybrid_key_away() {
-        let hybrid = |terms: Escrow| terms.with_hybrid_key(&HybridKey(Blob(vec![3])));
+        let hybrid = |terms: Escrow| Escrow { hybrid: Some(HybridKey(Blob(vec![3]))), ..terms };
         let pinned = hybrid(terms(1, 10));
         let followed = |offered| terms_without_downgrade(offered, Some(pinned.clone()));
         assert_eq!(followed(terms(1, 0)), Some(pinned.clone()), "the same key, from before the upgrade");

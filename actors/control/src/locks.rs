@@ -26,7 +26,7 @@ impl LockFindings {
     /// have removed an obstacle, so the locks then count as unread.
     pub fn after_change(&self, old: &Location, new: &Location) -> Self {
         let is_same_bucket = old.storage.url() == new.storage.url();
-        let is_same_renewal = old.settings.renews_locks_since() == new.settings.renews_locks_since();
+        let is_same_renewal = old.settings.renews_locks_since == new.settings.renews_locks_since;
         if is_same_bucket && is_same_renewal && self.obstacle.is_none() { self.clone() } else { Self::default() }
     }
 }
@@ -57,7 +57,7 @@ pub fn sentence(name: &str, status: &LockStatus, now: UnixMillis, time: impl Fn(
 
 /// The issue of a location whose locks cannot be renewed, or have less than half of their period left.
 pub fn issue(location: &Location, findings: &LockFindings, now: UnixMillis) -> Option<HealthIssue> {
-    let since = location.settings.renews_locks_since()?;
+    let since = location.settings.renews_locks_since?;
     let name = &location.storage.name;
     if let Some(obstacle) = &findings.obstacle {
         return Some(storages::locks_blocked(name, obstacle));
@@ -90,9 +90,13 @@ mod tests {
             virtual_host: false,
             ca_certificates: Vec::new(),
             credential: Default::default(),
+            flags: 0,
+            locations: None,
+            capacity: None,
+            public: None,
             more: Default::default(),
         };
-        let settings = LocationSettings::default().with_lock_renewal(since);
+        let settings = LocationSettings { renews_locks_since: since, ..LocationSettings::default() };
         Location { slot: 1, storage, settings, since: UnixMillis(0) }
     }
 

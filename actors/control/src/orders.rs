@@ -167,7 +167,14 @@ mod tests {
             record(
                 by,
                 0,
-                Payload::Person(Person { key, name, role, expires: UnixMillis(expires), more: Default::default() }),
+                Payload::Person(Person {
+                    key,
+                    name,
+                    role,
+                    expires: UnixMillis(expires),
+                    page: None,
+                    more: Default::default(),
+                }),
             )
         };
         records.insert_all([
@@ -185,7 +192,17 @@ mod tests {
             let id = OrderId([1; 16]);
             let given = UnixMillis(1);
             let expires = UnixMillis(expires);
-            let order = Order { id, to: to.clone(), task: Task::BackUp, given, expires, more: Default::default() };
+            let order = Order {
+                id,
+                to: to.clone(),
+                task: Task::BackUp,
+                given,
+                expires,
+                source: None,
+                job: None,
+                run: None,
+                more: Default::default(),
+            };
             verify(&record(by, 0, Payload::Order(order)), &records, &member, UnixMillis(5)).is_some()
         };
         let own = Selector::Client(client(0));

@@ -56,6 +56,10 @@ pub fn storage_named(name: &str) -> Storage {
         virtual_host: false,
         ca_certificates: Vec::new(),
         credential: protocol::ids::Hash::of(name.as_bytes()),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
     }
 }
@@ -81,10 +85,12 @@ pub fn keyset_of(admins: &[u8], orchestrators: &[u8]) -> Keyset {
                 sealing: EncryptionKey([number; 32]),
                 voter: u64::from(number),
                 address: format!("127.0.0.1:{number}"),
+                public: None,
                 more: Default::default(),
             })
             .collect(),
         founds: true,
+        release_key: None,
         more: Default::default(),
     }
 }
@@ -111,6 +117,7 @@ pub fn terms(number: u8, uses: u32, expires: u64) -> TokenTerms {
         domain: DOMAIN,
         tags: vec!["tag".into()],
         welcome: vec![1, 2, 3],
+        recovery: None,
         more: Default::default(),
     }
 }

@@ -65,6 +65,7 @@ pub async fn init(
             admins,
             orchestrators: orchestrators.clone(),
             founds: true,
+            release_key: None,
             more: Default::default(),
         };
         let cluster = ClusterId::of_root(&root.public());
@@ -163,9 +164,10 @@ pub(super) async fn verify_candidate(
         sealing: welcome.card.sealing,
         voter: welcome.card.voter,
         address: candidate.address.clone(),
+        public: None,
         more: Default::default(),
     };
-    orchestrator.set_public_address(candidate.public_address.as_ref());
+    orchestrator.public = candidate.public_address.as_ref().map(ToString::to_string);
     peer.close();
     Ok((orchestrator, adopted))
 }

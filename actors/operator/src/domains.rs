@@ -71,7 +71,7 @@ impl DomainRecords {
 /// A copy of the domain with this escrow, signed by the root.
 pub(super) fn with_escrow(domain: &Domain, escrow: Option<Escrow>, root: &Signer) -> Domain {
     let mut domain = domain.clone();
-    domain.set_escrow(escrow.map(|escrow| escrow.sign(root)));
+    domain.escrow = escrow.map(|escrow| escrow.sign(root));
     domain
 }
 
@@ -114,6 +114,8 @@ impl Operator {
             chunker: Chunker::default(),
             codec,
             generation: secrets.newest_generation(),
+            escrow: None,
+            is_removed: false,
             more: Default::default(),
         };
         let index = Payload::Secret(self.encrypt_for_orchestrators(index_id, &index).await?);
@@ -260,17 +262,25 @@ impl Operator {
         let domain_records = self.fetch_domain_records(id).await?;
         let binding = binding_key.bind(id, &self.decrypt_own_secrets(&domain_records)?.generations);
         let binding = binding.ok_or_else(|| Failure::corrupt("the domain's secrets have no generation"))?;
-        let escrow = self.escrow_terms(&domain_records.domain, key, root).with_binding(binding);
+        let escrow = Escrow { binding: Some(binding), ..self.escrow_terms(&domain_records.domain, key, root) };
         self.submit_escrow(&domain_records, Some(escrow), root).await
     }
 
     /// The terms for a key. They add to the domain's present terms if those name the same key.
     fn escrow_terms(&self, domain: &Domain, recipient: &EscrowRecipient, root: &Signer) -> Escrow {
         let present = domain.verified_escrow(&root.public()).filter(|present| present.key == recipient.key);
-        let new = Escrow { cluster: self.cluster, domain: domain.id, key: recipient.key, more: Default::default() };
+        let new = Escrow {
+            cluster: self.cluster,
+            domain: domain.id,
+            key: recipient.key,
+            binding: None,
+            hybrid: None,
+            set_at: Default::default(),
+            more: Default::default(),
+        };
         let terms = present.unwrap_or(new);
         match &recipient.hybrid {
-            Some(hybrid) => terms.with_hybrid_key(hybrid),
+            Some(hybrid) => Escrow { hybrid: Some(hybrid.clone()), ..terms },
             None => terms,
         }
     }
@@ -285,8 +295,8 @@ impl Operator {
         let present = domain_records.domain.verified_escrow(&root.public());
         if escrow != present {
             // Members order the terms by this time, so it rises even if the clock has gone back.
-            let earliest = UnixMillis(present.map_or(0, |present| present.set_at().0).saturating_add(1));
-            escrow = escrow.map(|escrow| escrow.with_set_at(self.env.clock.now().max(earliest)));
+            let earliest = UnixMillis(present.map_or(0, |present| present.set_at.0).saturating_add(1));
+            escrow = escrow.map(|escrow| Escrow { set_at: self.env.clock.now().max(earliest), ..escrow });
         }
         let domain = with_escrow(&domain_records.domain, escrow, root);
         let version = domain_records.next_version_for(Subject::Domain(domain.id))?;

@@ -31,13 +31,17 @@ impl Operator {
     /// Orders clients to run one of their jobs.
     #[env::boxed]
     pub async fn order_job(&self, to: Selector, job: &JobName, lifetime: Duration) -> Result<Order, Failure> {
-        self.submit_order(self.new_order(to, Task::BackUp, lifetime).with_job(job)).await
+        self.submit_order(Order { job: Some(job.clone()), ..self.new_order(to, Task::BackUp, lifetime) }).await
     }
 
     /// Orders a client to send the error messages of one run.
     #[env::boxed]
     pub async fn order_diagnosis(&self, client: ClientId, run: &RunKey, lifetime: Duration) -> Result<Order, Failure> {
-        self.submit_order(self.new_order(Selector::Client(client), Task::Diagnose, lifetime).with_run(run)).await
+        self.submit_order(Order {
+            run: Some(*run),
+            ..self.new_order(Selector::Client(client), Task::Diagnose, lifetime)
+        })
+        .await
     }
 
     /// Returns a client's recent backups, newest first.
@@ -67,14 +71,27 @@ impl Operator {
         source: &RestoreSource,
         lifetime: Duration,
     ) -> Result<Order, Failure> {
-        self.submit_order(self.new_order(Selector::Client(client), Task::Restore, lifetime).with_restore_source(source))
-            .await
+        self.submit_order(Order {
+            source: Some(source.clone()),
+            ..self.new_order(Selector::Client(client), Task::Restore, lifetime)
+        })
+        .await
     }
 
     fn new_order(&self, to: Selector, task: Task, lifetime: Duration) -> Order {
         let id = OrderId(self.env.rng.array());
         let given = self.env.clock.now();
-        Order { id, to, task, given, expires: given.plus_secs(lifetime.as_secs()), more: Default::default() }
+        Order {
+            id,
+            to,
+            task,
+            given,
+            expires: given.plus_secs(lifetime.as_secs()),
+            source: None,
+            job: None,
+            run: None,
+            more: Default::default(),
+        }
     }
 
     async fn submit_order(&self, order: Order) -> Result<Order, Failure> {

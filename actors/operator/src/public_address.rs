@@ -43,7 +43,7 @@ impl Operator {
     ) -> Result<(), Failure> {
         let mut keyset = roster.keyset.clone();
         for node in keyset.orchestrators.iter_mut().filter(|node| node.key == key) {
-            node.set_public_address(address);
+            node.public = address.map(ToString::to_string);
         }
         self.sign_keyset(roster, keyset, Vec::new(), root).await.map(drop)
     }
@@ -51,7 +51,7 @@ impl Operator {
     /// Sets or clears the public address of a storage's primary location.
     #[env::boxed]
     pub async fn set_public_storage_address(&self, mut storage: Storage, address: Option<&str>) -> Result<(), Failure> {
-        storage.set_public_address(address);
+        storage.public = address.map(ToString::to_string);
         self.submit(vec![Payload::Storage(storage)]).await
     }
 

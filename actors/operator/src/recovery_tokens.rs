@@ -65,9 +65,10 @@ impl Operator {
             domain: enrollment.domain,
             tags: Vec::new(),
             welcome: token.encrypt_welcome(&recovery, &enrollment.domain, secrets)?,
+            recovery: None,
             more: Default::default(),
         };
-        terms.set_recovery(&recovery);
+        terms.recovery = Some(recovery);
         self.submit(vec![Payload::Token(terms)]).await?;
         Ok(token)
     }

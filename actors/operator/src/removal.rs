@@ -30,7 +30,7 @@ impl Operator {
         for record in self.records(Vec::new()).await? {
             if let Payload::Domain(domain) = record.payload()
                 && domain.repository == storage.repository
-                && !domain.is_removed()
+                && !domain.is_removed
             {
                 return in_use(format!("the domain {:?} uses it. Run `nuthatch domain remove` first", domain.name));
             }
@@ -79,7 +79,7 @@ impl Operator {
         self.revoke_tokens_of(&domain.id).await?;
         // A machine may have joined in the meantime.
         self.check_domain_unused(&domain).await?;
-        self.submit(vec![Payload::Domain(domain.into_removed())]).await
+        self.submit(vec![Payload::Domain(Domain { is_removed: true, ..domain })]).await
     }
 
     async fn revoke_tokens_of(&self, domain: &DomainId) -> Result<(), Failure> {

@@ -71,8 +71,8 @@ impl Operator {
         let mut last = statements.pop().unwrap_or_else(|| self.next_statement((client, review), action, &[]));
         let now = self.env.clock.now();
         match job {
-            Some(job) => last.set_gives_up_job(job.id(), now),
-            None => last.set_gives_up_all(now),
+            Some(job) => last.gives_up_job = Some((now, job.id())),
+            None => last.gives_up_all_at = Some(now),
         }
         statements.push(last);
         self.send_statements(statements).await
@@ -108,6 +108,10 @@ impl Operator {
             number: review.statements + 1,
             action,
             snapshots: snapshots.to_vec(),
+            successors: None,
+            gives_up_all_at: None,
+            undoes_purges: false,
+            gives_up_job: None,
             more: self.person_claim(),
         }
     }
@@ -170,7 +174,7 @@ impl Operator {
     /// States the capacity of a storage, or withdraws it.
     #[env::boxed]
     pub async fn set_capacity(&self, mut storage: Storage, capacity: Option<u64>) -> Result<(), Failure> {
-        storage.set_capacity(capacity);
+        storage.capacity = capacity;
         self.submit(vec![Payload::Storage(storage)]).await
     }
 

@@ -79,7 +79,7 @@ impl Operator {
 
         let mut keyset = roster.keyset.clone();
         // A thief of the old root key may have chosen the release key.
-        keyset.set_release_key(None);
+        keyset.release_key = None;
         keyset.append_next_root(self.cluster, root, next_root.public())?;
         self.sign_keyset(roster, keyset, renewed, next_root).await?;
         Ok(())
@@ -90,9 +90,9 @@ impl Operator {
     pub async fn set_release_key(&self, key: Option<PublicKey>, root: &Signer) -> Result<(), Failure> {
         let roster = self.roster().await?;
         self.check_root(root)?;
-        if roster.keyset.release_key() != key {
+        if roster.keyset.release_key != key {
             let mut keyset = roster.keyset.clone();
-            keyset.set_release_key(key);
+            keyset.release_key = key;
             self.sign_keyset(&roster, keyset, Vec::new(), root).await?;
         }
         Ok(())

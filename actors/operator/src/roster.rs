@@ -203,7 +203,7 @@ impl Operator {
                     roster.check_removal(leaving, true)?;
                     // Machines outside would otherwise lose this orchestrator without notice.
                     let public_address = newcomer.public_address().or_else(|| leaving.public_address());
-                    newcomer.set_public_address(public_address.as_ref());
+                    newcomer.public = public_address.as_ref().map(ToString::to_string);
                 } else {
                     check_majority(&roster)?;
                 }

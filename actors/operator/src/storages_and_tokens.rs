@@ -120,6 +120,7 @@ impl Operator {
             domain: new.domain,
             tags: new.tags,
             welcome: token.encrypt_welcome(&enrollment_secret, &new.domain, &secrets),
+            recovery: None,
             more: Default::default(),
         };
         self.call(wire::PutEnrollmentSecret { token: token.id(), value: enrollment_secret, expires: new.expires })

@@ -310,6 +310,7 @@ mod tests {
             sealing: node.card().sealing,
             voter: node.card().voter,
             address: String::new(),
+            public: None,
             more: Default::default(),
         };
         let own = entry_of(&identity);
@@ -320,6 +321,7 @@ mod tests {
                 admins: vec![protocol::record::Admin::new("ann", Signer::from_seed(&[6; 32]).public())],
                 orchestrators: vec![entry],
                 founds: true,
+                release_key: None,
                 more: Default::default(),
             };
             let cluster = ClusterId::of_root(&root.public());

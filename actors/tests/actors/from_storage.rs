@@ -249,6 +249,10 @@ impl History {
             virtual_host: false,
             ca_certificates: Vec::new(),
             credential: Default::default(),
+            flags: 0,
+            locations: None,
+            capacity: None,
+            public: None,
             more: Default::default(),
         };
         let opener = RingOpener::Kit(KitWords::new(kit, &CLIENT).unwrap());

@@ -106,8 +106,14 @@ async fn add(args: PersonAddArgs, output: CommandOutput) -> Result<(), CliError>
                 .hint(format!("Choose another name, or run {} first.", command!("nuthatch person remove"))));
         }
         let expires = session.env().clock.now().plus_secs(args.expires.as_secs());
-        let person =
-            Person { key: args.key, name: args.name.clone(), role: Some(role), expires, more: Default::default() };
+        let person = Person {
+            key: args.key,
+            name: args.name.clone(),
+            role: Some(role),
+            expires,
+            page: None,
+            more: Default::default(),
+        };
         session.operator.submit(vec![Payload::Person(person.clone())]).await?;
         Ok(person)
     })

@@ -143,6 +143,10 @@ pub fn storage(name: &str) -> Storage {
         virtual_host: false,
         ca_certificates: vec![ca_of(name)],
         credential: Default::default(),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
     }
 }

@@ -82,6 +82,10 @@ impl Server {
             prefix: "fleet".into(),
             virtual_host: false,
             ca_certificates: vec![self.certificate.to_vec()],
+            flags: 0,
+            locations: None,
+            capacity: None,
+            public: None,
             more: Default::default(),
             credential: Default::default(),
         };

@@ -34,6 +34,10 @@ pub fn storage(endpoint: impl Into<String>, bucket: &str, prefix: &str) -> Stora
         prefix: prefix.into(),
         virtual_host: false,
         ca_certificates: Vec::new(),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
         credential: Default::default(),
     }

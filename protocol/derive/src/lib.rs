@@ -10,7 +10,7 @@ use syn::{Data, DeriveInput, Error, Expr, Field, Ident, LitInt, Token, Type, par
 ///
 /// An extension that cannot be decoded fails the decoding of the structure. With `#[extensible(stored)]`, it fails only
 /// `check_extensions`, and the field is its default or the value of `#[tag(N, if_malformed = VALUE)]`.
-#[proc_macro_derive(Extensible, attributes(tag, extensible))]
+#[proc_macro_derive(Extensible, attributes(tag, extensible, serde))]
 pub fn extensible(item: TokenStream) -> TokenStream {
     expand(&parse_macro_input!(item as DeriveInput)).unwrap_or_else(|error| error.to_compile_error().into())
 }
@@ -96,8 +96,12 @@ fn split_fields(input: &DeriveInput) -> syn::Result<(Vec<&Field>, Vec<TaggedFiel
 fn expand(input: &DeriveInput) -> syn::Result<TokenStream> {
     let name = &input.ident;
     let (positional, tagged) = split_fields(input)?;
-    let field_count = positional.len() + 1;
-    let types = positional.iter().map(|field| &field.ty);
+    let types: Vec<_> = positional.iter().map(|field| &field.ty).collect();
+    let serde_attributes = |field: &&Field| {
+        let attributes = field.attrs.iter().filter(|attribute| attribute.path().is_ident("serde"));
+        quote!(#(#attributes)*)
+    };
+    let attributes: Vec<_> = positional.iter().map(serde_attributes).collect();
     let positional: Vec<_> = positional.iter().map(|field| &field.ident).collect();
     let codecs: Vec<_> = tagged.iter().map(TaggedField::codec).collect();
     let tagged: Vec<_> = tagged.iter().map(|tagged| &tagged.field.ident).collect();
@@ -129,17 +133,20 @@ fn expand(input: &DeriveInput) -> syn::Result<TokenStream> {
 
             impl serde::Serialize for #name {
                 fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                    use serde::ser::SerializeStruct as _;
-                    let mut fields = serializer.serialize_struct(stringify!(#name), #field_count)?;
-                    #(fields.serialize_field(stringify!(#positional), &self.#positional)?;)*
-                    fields.serialize_field("more", &self.extensions())?;
-                    fields.end()
+                    serde::Serialize::serialize(&Borrowed { #(#positional: &self.#positional,)* more: self.extensions() }, serializer)
                 }
+            }
+
+            #[derive(serde::Serialize)]
+            #[allow(dead_code, reason = "serde may skip a field")]
+            struct Borrowed<'a> {
+                #(#attributes #positional: &'a #types,)*
+                more: Extensions,
             }
 
             #[derive(serde::Deserialize)]
             struct Encoded {
-                #(#positional: #types,)*
+                #(#attributes #positional: #types,)*
                 more: Extensions,
             }
 

@@ -10,7 +10,7 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 use crate::{
     codec::{
         self, DecodeError,
-        extensions::Extensions,
+        extensions::{Extensible, Extensions},
         text::{TextError, TextFormat},
     },
     crypto::{
@@ -131,7 +131,7 @@ pub struct KeyPart {
 }
 
 /// Names a domain's escrow key. It needs the root's signature, not an admin's, because that key decrypts backups.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct Escrow {
     /// The cluster.
     pub cluster: ClusterId,
@@ -139,54 +139,28 @@ pub struct Escrow {
     pub domain: DomainId,
     /// The escrow key.
     pub key: EscrowKey,
-    /// Extension fields.
+    /// The binding, if this is a recovery key, which reads the storage without the cluster.
+    #[tag(2)]
+    pub binding: Option<Binding>,
+    /// The key that makes its boxes resist a quantum computer.
+    #[tag(4)]
+    pub hybrid: Option<HybridKey>,
+    /// The time at which these terms were set. It orders the terms of one domain.
+    #[tag(6)]
+    pub set_at: UnixMillis,
+    /// The other extensions.
     pub more: Extensions,
 }
 
 impl Escrow {
-    /// The extension with the `Binding` of a recovery key. A program that skips it stores no key in its commits.
-    const BINDING: u32 = 2;
-    /// The extension with the `HybridKey`. A program that skips it encrypts to the X25519 key alone.
-    const HYBRID_KEY: u32 = 4;
-    /// The extension with the time at which these terms were set. It orders the terms of one domain.
-    const SET_AT: u32 = 6;
-
     /// The keys to encrypt to.
     pub fn recipient(&self) -> EscrowRecipient {
-        EscrowRecipient { key: self.key, hybrid: self.more.read(WHAT, Self::HYBRID_KEY).ok().flatten() }
+        EscrowRecipient { key: self.key, hybrid: self.hybrid.clone() }
     }
 
     /// Whether its boxes resist a quantum computer.
     pub fn is_hybrid(&self) -> bool {
-        self.more.get(Self::HYBRID_KEY).is_some()
-    }
-
-    /// The same, with this hybrid key.
-    pub fn with_hybrid_key(mut self, hybrid: &HybridKey) -> Self {
-        self.more.set(Self::HYBRID_KEY, hybrid);
-        self
-    }
-
-    /// The time at which these terms were set. It is zero in old terms.
-    pub fn set_at(&self) -> UnixMillis {
-        self.more.read(WHAT, Self::SET_AT).ok().flatten().unwrap_or(UnixMillis(0))
-    }
-
-    /// The same, set at this time.
-    pub fn with_set_at(mut self, time: UnixMillis) -> Self {
-        self.more.set(Self::SET_AT, &time);
-        self
-    }
-
-    /// The binding, if this is a recovery key, which reads the storage without the cluster.
-    pub fn binding(&self) -> Option<Binding> {
-        self.more.read(WHAT, Self::BINDING).ok().flatten()
-    }
-
-    /// The same, as a recovery key with this binding.
-    pub fn with_binding(mut self, binding: Binding) -> Self {
-        self.more.set(Self::BINDING, &binding);
-        self
+        self.hybrid.is_some()
     }
 
     /// Signs it with the root's key.
@@ -198,8 +172,6 @@ impl Escrow {
     pub fn verify(signed: &Signed, root: &PublicKey, domain: &DomainId) -> Result<Self, DecodeError> {
         let escrow: Self = signed.verify_and_decode(WHAT, sign::ESCROW)?;
         escrow.more.check_critical(WHAT, &[])?;
-        // A malformed hybrid key must not pass for an absent one.
-        escrow.more.read::<HybridKey>(WHAT, Self::HYBRID_KEY)?;
         if signed.author == *root && escrow.domain == *domain {
             Ok(escrow)
         } else {

@@ -8,12 +8,18 @@ use std::convert::Infallible;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec::{self, DecodeError, blob::Blob, extensions::Extensions},
+    codec::{
+        self, DecodeError,
+        blob::Blob,
+        extensions::{Extensible, Extensions},
+    },
     crypto::siv,
     format::{
         chunk::PayloadCodec,
         keys,
         node::{ChunkPositions, NodeNeeds, PositionedRef, ReferenceResolver},
+        platform::NotStoredCounts,
+        reading::Reading,
         tree::{Directory, Entry, EntryContent},
     },
     ids::{ChunkId, LeaseId, SnapshotId},
@@ -22,13 +28,6 @@ use crate::{
 };
 
 const WHAT: &str = "manifest";
-/// The extension that dates a backup independently of the client's clock.
-const GRANTED_TAG: u32 = 60;
-/// The extension that holds the `ExcludedFiles`, unless there are none.
-const EXCLUDED_TAG: u32 = 64;
-/// The extension that holds the `RewriteOriginal` of a rewritten snapshot.
-const ORIGINAL_TAG: u32 = 66;
-
 /// The snapshot that a rewritten one replaces. The removed paths are not recorded, because a name can be a secret too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewriteOriginal {
@@ -56,7 +55,8 @@ impl ExcludedFiles {
 }
 
 /// A snapshot's metadata and root directory.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
+#[extensible(stored)]
 pub struct Manifest {
     /// The machine.
     pub host: String,
@@ -84,11 +84,29 @@ pub struct Manifest {
     pub groups: Vec<Owner>,
     /// The paths that could not be read. The list may be truncated.
     pub problems: Vec<PathProblem>,
-    /// Extensions added by later releases.
-    pub more: Extensions,
     /// The root directory, `/`. It has no name.
     #[serde(skip)]
     pub root: Entry,
+    /// The way in which its files were read. `None` if the backup did not try to take file system snapshots.
+    #[tag(18)]
+    pub readings: Option<Vec<Reading>>,
+    /// The code of the system on which the backup ran, and its counts. A backup on Linux records neither.
+    #[tag(20)]
+    pub origin: Option<(u8, NotStoredCounts)>,
+    /// The number of kept cloud-only files, if the directories count their cloud-only entries.
+    #[tag(30)]
+    pub cloud_kept: Option<u64>,
+    /// The cluster time at which the backup's lease was granted. Old snapshots do not record it.
+    #[tag(60)]
+    pub lease_granted_at: Option<UnixMillis>,
+    /// The files that changes of the policy have taken out of the series.
+    #[tag(64)]
+    pub excluded_files: ExcludedFiles,
+    /// The snapshot that this one claims to replace, if it was rewritten.
+    #[tag(66)]
+    pub original: Option<RewriteOriginal>,
+    /// The other extensions.
+    pub more: Extensions,
 }
 
 /// A user or group of the machine.
@@ -232,38 +250,6 @@ impl Manifest {
                 reason: "its root is not a directory, or it lists too many volumes or owners".into(),
             })
         }
-    }
-
-    /// The cluster time at which the backup's lease was granted. Old snapshots do not record it.
-    pub fn lease_granted_at(&self) -> Option<UnixMillis> {
-        self.more.read(WHAT, GRANTED_TAG).ok().flatten()
-    }
-
-    /// Records the cluster time at which the backup's lease was granted.
-    pub fn set_lease_granted_at(&mut self, granted: UnixMillis) {
-        self.more.set(GRANTED_TAG, &granted);
-    }
-
-    /// The files that changes of the policy have taken out of the series.
-    pub fn excluded_files(&self) -> ExcludedFiles {
-        self.more.read(WHAT, EXCLUDED_TAG).ok().flatten().unwrap_or_default()
-    }
-
-    /// Records the files that changes of the policy have taken out of the series, unless there are none.
-    pub fn set_excluded_files(&mut self, excluded: ExcludedFiles) {
-        if excluded != ExcludedFiles::default() {
-            self.more.set(EXCLUDED_TAG, &excluded);
-        }
-    }
-
-    /// The snapshot that this one claims to replace, if it was rewritten.
-    pub fn original(&self) -> Option<RewriteOriginal> {
-        self.more.read(WHAT, ORIGINAL_TAG).ok().flatten()
-    }
-
-    /// Records the snapshot that this rewritten one replaces.
-    pub fn set_original(&mut self, original: RewriteOriginal) {
-        self.more.set(ORIGINAL_TAG, &original);
     }
 
     /// The nodes of the root directory.

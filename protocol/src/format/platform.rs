@@ -14,8 +14,6 @@ const WINDOWS_TAG: u32 = 4;
 const MACOS_TAG: u32 = 6;
 const USN_TAG: u32 = 30;
 const CLOUD_ONLY_TAG: u32 = 32;
-const ORIGIN_TAG: u32 = 20;
-const CLOUD_KEPT_TAG: u32 = 30;
 /// The extensions with which an entry may be reused from the parent snapshot.
 pub(super) const ENTRY_TAGS: [u32; 4] = [WINDOWS_TAG, MACOS_TAG, USN_TAG, KEPT_FROM_TAG];
 
@@ -127,36 +125,26 @@ pub struct NotStoredCounts {
 impl Manifest {
     /// The system on which the backup ran. An import, and a system that this release does not know, count as Linux.
     pub fn system(&self) -> System {
-        self.origin().and_then(|(code, _)| System::from_code(code)).unwrap_or(System::Linux)
+        self.origin.and_then(|(code, _)| System::from_code(code)).unwrap_or(System::Linux)
     }
 
     /// The counts of cloud-only files and of files with alternate data streams.
     pub fn not_stored(&self) -> NotStoredCounts {
-        let cloud_kept = self.more.read("origin", CLOUD_KEPT_TAG).ok().flatten().unwrap_or(0);
-        self.origin().map(|(_, not_stored)| NotStoredCounts { cloud_kept, ..not_stored }).unwrap_or_default()
-    }
-
-    /// Whether the directories count their cloud-only entries, which they do not in old snapshots.
-    pub fn locates_cloud_only(&self) -> bool {
-        self.more.get(CLOUD_KEPT_TAG).is_some()
+        let cloud_kept = self.cloud_kept.unwrap_or(0);
+        self.origin.map(|(_, not_stored)| NotStoredCounts { cloud_kept, ..not_stored }).unwrap_or_default()
     }
 
     /// Records the number of kept cloud-only files, if the backup has met anything cloud-only.
     pub fn set_cloud_kept(&mut self, not_stored: NotStoredCounts) {
         if not_stored.cloud_only > 0 || not_stored.cloud_kept > 0 {
-            self.more.set(CLOUD_KEPT_TAG, &not_stored.cloud_kept);
+            self.cloud_kept = Some(not_stored.cloud_kept);
         }
     }
 
     /// Records the system and its counts, unless it is Linux.
     pub fn set_origin(&mut self, system: System, not_stored: NotStoredCounts) {
         if system != System::Linux {
-            self.more.set(ORIGIN_TAG, &(system.code(), not_stored));
+            self.origin = Some((system.code(), NotStoredCounts { cloud_kept: 0, ..not_stored }));
         }
-    }
-
-    /// The code of the system on which the backup ran, and its counts. A backup on Linux records neither.
-    fn origin(&self) -> Option<(u8, NotStoredCounts)> {
-        self.more.read("origin", ORIGIN_TAG).ok().flatten()
     }
 }

@@ -5,8 +5,6 @@ use serde::{Deserialize, Serialize};
 use super::manifest::{Manifest, PathProblem};
 use crate::codec;
 
-/// The tag among the extensions of a manifest.
-const TAG: u32 = 18;
 /// All extensions of a manifest must fit in 64 KiB, of which the exclusions may take 48.
 const BYTES_MAX: usize = 15 << 10;
 
@@ -29,11 +27,6 @@ impl Reading {
 }
 
 impl Manifest {
-    /// The recorded readings. `None` if the backup did not try to take file system snapshots.
-    pub fn readings(&self) -> Option<Vec<Reading>> {
-        self.more.read("readings", TAG).ok().flatten()
-    }
-
     /// Records as many of the readings as fit.
     pub fn set_readings(&mut self, readings: &[Reading]) {
         let mut bytes = 0;
@@ -42,7 +35,7 @@ impl Manifest {
             bytes <= BYTES_MAX
         };
         if !readings.is_empty() {
-            self.more.set(TAG, &readings.iter().take_while(fits).collect::<Vec<_>>());
+            self.readings = Some(readings.iter().take_while(fits).cloned().collect());
         }
     }
 }

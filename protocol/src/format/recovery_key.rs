@@ -128,7 +128,7 @@ impl RecoveryKeyUnlocker {
 
     /// Whether the `Binding` in the ring's domain record is this recovery key's MAC of the ring's first secret.
     fn vouches_for(&self, ring: &Ring) -> bool {
-        let claimed = ring.domain.unverified_escrow().and_then(|escrow| escrow.binding());
+        let claimed = ring.domain.unverified_escrow().and_then(|escrow| escrow.binding);
         claimed.is_some() && claimed == self.binding_key.bind(&ring.domain.id, &ring.generations)
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec::extensions::Extensions,
+    codec::extensions::{Extensible, Extensions},
     ids::{ClientId, LeaseId, SeriesId},
     limits,
     time::UnixMillis,
@@ -36,33 +36,33 @@ pub struct AcceptedImports {
 }
 
 /// Releases the holds that an admin has previewed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct ReleasedHolds {
     /// The client.
     pub client: ClientId,
     /// The lease of the last snapshot in the preview. Holds that later snapshots cause are not released.
     pub through: LeaseId,
-    /// Fields that later versions add.
+    /// The series that were released by themselves, each with a later lease than `through`.
+    #[tag(2)]
+    pub series: BTreeMap<SeriesId, LeaseId>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
 impl ReleasedHolds {
-    /// The extension that has the releases of single series. A program that skips it only keeps more snapshots.
-    const SERIES: u32 = 2;
-
     /// A record that releases nothing.
     pub fn none(client: ClientId) -> Self {
-        Self { client, through: LeaseId { incarnation: 0, index: 0 }, more: Extensions::default() }
-    }
-
-    /// The series that were released by themselves, each with a later lease than `through`.
-    pub fn series(&self) -> BTreeMap<SeriesId, LeaseId> {
-        self.more.read("released holds", Self::SERIES).ok().flatten().unwrap_or_default()
+        Self {
+            client,
+            through: LeaseId { incarnation: 0, index: 0 },
+            series: BTreeMap::new(),
+            more: Extensions::default(),
+        }
     }
 
     /// Adds a release of one series, or of all. Beyond the limit, the oldest release of a single series is dropped.
     pub fn with_release(mut self, series: Option<SeriesId>, through: LeaseId) -> Self {
-        let mut by_series = self.series();
+        let by_series = &mut self.series;
         let released = match series {
             Some(series) => by_series.entry(series).or_insert(through),
             None => &mut self.through,
@@ -73,11 +73,6 @@ impl ReleasedHolds {
         if by_series.len() > limits::RELEASED_SERIES_MAX {
             let oldest = by_series.values().min().copied();
             by_series.retain(|_, lease| Some(*lease) > oldest);
-        }
-        if by_series.is_empty() {
-            self.more.remove(Self::SERIES);
-        } else {
-            self.more.set(Self::SERIES, &by_series);
         }
         self
     }
@@ -96,8 +91,8 @@ mod tests {
             released = released.with_release(Some(series(number)), lease(number));
         }
         assert_eq!(released.through, lease(1));
-        assert_eq!(released.series().len(), limits::RELEASED_SERIES_MAX);
-        assert_eq!(released.series()[&series(199)], lease(199));
+        assert_eq!(released.series.len(), limits::RELEASED_SERIES_MAX);
+        assert_eq!(released.series[&series(199)], lease(199));
 
         let all = released.with_release(None, lease(199));
         assert_eq!(all, ReleasedHolds { through: lease(199), ..ReleasedHolds::none(all.client) });

@@ -3,14 +3,17 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec::{self, extensions::Extensions},
+    codec::{
+        self,
+        extensions::{Extensible, Extensions},
+    },
     crypto::sign::Signed,
     format::escrow::{Escrow, EscrowKey},
     ids::{DomainId, Hash, PublicKey, RepositoryId},
 };
 
 /// A group of clients that deduplicate against each other, and the parameters that make their chunks identical.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct Domain {
     /// Its id.
     pub id: DomainId,
@@ -28,27 +31,17 @@ pub struct Domain {
     pub generation: u32,
     /// The `Committed::hash` of the index keys that orchestrators share.
     pub index: Hash,
-    /// Extension fields.
+    /// Its `Escrow`, which counts only if the root has signed it.
+    #[tag(2)]
+    pub escrow: Option<Signed>,
+    /// Whether an admin has removed it. Its record stays, so that its data can still be pruned.
+    #[tag(4)]
+    pub is_removed: bool,
+    /// The other extensions.
     pub more: Extensions,
 }
 
 impl Domain {
-    /// The extension with an `Escrow`, signed by the root. A program that skips it escrows nothing.
-    const ESCROW: u32 = 2;
-    /// The empty extension of a domain that an admin has removed.
-    const REMOVED: u32 = 4;
-
-    /// Whether an admin has removed it. Its record stays, so that its data can still be pruned.
-    pub fn is_removed(&self) -> bool {
-        self.more.get(Self::REMOVED).is_some()
-    }
-
-    /// The same domain, marked as removed.
-    pub fn into_removed(mut self) -> Self {
-        self.more.set(Self::REMOVED, &());
-        self
-    }
-
     /// The domain's escrow key, if it has one that `root` signed.
     pub fn escrow_key(&self, root: &PublicKey) -> Option<EscrowKey> {
         self.verified_escrow(root).map(|escrow| escrow.key)
@@ -56,27 +49,12 @@ impl Domain {
 
     /// The domain's `Escrow`, if it has one that `root` signed.
     pub fn verified_escrow(&self, root: &PublicKey) -> Option<Escrow> {
-        let signed: Signed = self.more.read("escrow", Self::ESCROW).ok()??;
-        Escrow::verify(&signed, root, &self.id).ok()
+        Escrow::verify(self.escrow.as_ref()?, root, &self.id).ok()
     }
 
     /// The domain's `Escrow`, whoever signed it. Nothing may be encrypted to its key.
     pub fn unverified_escrow(&self) -> Option<Escrow> {
-        let signed: Signed = self.more.read("escrow", Self::ESCROW).ok()??;
-        codec::decode("escrow", &signed.body).ok()
-    }
-
-    /// The signed `Escrow`, without a check of its signature.
-    pub fn signed_escrow(&self) -> Option<&[u8]> {
-        self.more.get(Self::ESCROW)
-    }
-
-    /// Sets or clears the signed `Escrow`.
-    pub fn set_escrow(&mut self, escrow: Option<Signed>) {
-        match escrow {
-            Some(signed) => self.more.set(Self::ESCROW, &signed),
-            None => self.more.remove(Self::ESCROW),
-        }
+        codec::decode("escrow", &self.escrow.as_ref()?.body).ok()
     }
 }
 

@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec::extensions::Extensions,
+    codec::extensions::{Extensible, Extensions},
     ids::{EncryptionKey, NodeId, PublicKey},
     limits,
 };
 
 /// The cluster's admins and orchestrators. It is the only record that the root signs; a higher number replaces a lower.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct Keyset {
     /// The name of the cluster, for people.
     pub name: String,
@@ -19,7 +19,10 @@ pub struct Keyset {
     pub orchestrators: Vec<Orchestrator>,
     /// Whether the ledger begins with this keyset, with all of its orchestrators as voters.
     pub founds: bool,
-    /// Extension fields.
+    /// The key whose releases clients install.
+    #[tag(2)]
+    pub release_key: Option<PublicKey>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
@@ -35,7 +38,7 @@ pub struct Admin {
 }
 
 /// A node that may be an orchestrator.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct Orchestrator {
     /// The display name.
     pub name: String,
@@ -47,12 +50,15 @@ pub struct Orchestrator {
     pub voter: u64,
     /// Its `host:port`. A node that moves announces its new address in a `NodeAddress`.
     pub address: String,
-    /// Extension fields.
+    /// The unchecked text of [`Self::public_address`].
+    #[tag(2)]
+    pub public: Option<String>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
 /// An orchestrator's self-signed current addresses, which supplement the one in the keyset.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct NodeAddress {
     /// The orchestrator.
     pub node: NodeId,
@@ -60,44 +66,11 @@ pub struct NodeAddress {
     pub named: Option<String>,
     /// `host:port`, as the others reach it, or as it sees itself while it reaches nobody.
     pub seen: Option<String>,
-    /// Extension fields.
-    pub more: Extensions,
-}
-
-impl NodeAddress {
-    /// The extension with the earlier address. A program that skips it does not try that address.
-    const EARLIER: u32 = 2;
-
     /// An address that was observed before `seen`. It is kept while no majority has confirmed `seen`.
-    pub fn earlier(&self) -> Option<String> {
-        self.more.read("address", Self::EARLIER).ok().flatten()
-    }
-
-    /// Sets or clears the earlier address.
-    pub fn set_earlier(&mut self, address: Option<&str>) {
-        match address {
-            Some(address) => self.more.set(Self::EARLIER, &address),
-            None => self.more.remove(Self::EARLIER),
-        }
-    }
-}
-
-impl Keyset {
-    /// The extension with the release key. A program that skips it installs no releases.
-    const RELEASE_KEY: u32 = 2;
-
-    /// The key whose releases clients install, if there is one.
-    pub fn release_key(&self) -> Option<PublicKey> {
-        self.more.read("keyset", Self::RELEASE_KEY).ok().flatten()
-    }
-
-    /// Sets or clears the release key.
-    pub fn set_release_key(&mut self, key: Option<PublicKey>) {
-        match key {
-            Some(key) => self.more.set(Self::RELEASE_KEY, &key),
-            None => self.more.remove(Self::RELEASE_KEY),
-        }
-    }
+    #[tag(2)]
+    pub earlier: Option<String>,
+    /// The other extensions.
+    pub more: Extensions,
 }
 
 impl Admin {

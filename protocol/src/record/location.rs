@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{SecretId, Storage};
 use crate::{
-    codec::{self, extensions::Extensions},
+    codec::{
+        self,
+        extensions::{Extensible, Extensions},
+    },
     failure::Failure,
     limits,
     time::UnixMillis,
@@ -16,8 +19,6 @@ use crate::{
 /// The permanent number of a location within its storage. The first primary has 0.
 pub type Slot = u8;
 
-/// The extension of a storage record that holds its `Locations`.
-const LOCATIONS: u32 = 4;
 const DAY_SECS: u64 = 86_400;
 
 /// One location of a repository.
@@ -34,7 +35,8 @@ pub struct Location {
 }
 
 /// The settings of a location.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
+#[extensible(stored)]
 pub struct LocationSettings {
     /// The limit on the leader's uploads to it and on its scrubs, in bytes per second.
     pub bandwidth: Option<u64>,
@@ -46,7 +48,25 @@ pub struct LocationSettings {
     pub read_every_secs: Option<u64>,
     /// Whether it is a disk that is often unplugged.
     pub is_removable: bool,
-    /// Extension fields.
+    /// The end of a waiver.
+    #[tag(8)]
+    pub waived_until: Option<UnixMillis>,
+    /// The address of the SFTP server or rclone remote that holds its objects. It never has a credential.
+    #[tag(10)]
+    pub remote: Option<String>,
+    /// Present if its storage may confirm objects that only a cache on the server holds.
+    #[tag(12)]
+    pub write_cache: Option<bool>,
+    /// The time up to which the data of purged snapshots has left the location and its trash.
+    #[tag(14)]
+    pub erased_through: Option<UnixMillis>,
+    /// The time at which an admin turned on the renewal of Object Lock, if it is on.
+    #[tag(40)]
+    pub renews_locks_since: Option<UnixMillis>,
+    /// The time of its last refill. Read it with [`Self::refill_began`].
+    #[tag(42)]
+    pub refilled_at: Option<UnixMillis>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
@@ -71,101 +91,42 @@ impl Default for LocationSettings {
             max_age_secs: 2 * DAY_SECS,
             read_every_secs: None,
             is_removable: false,
+            waived_until: None,
+            remote: None,
+            write_cache: None,
+            erased_through: None,
+            renews_locks_since: None,
+            refilled_at: None,
             more: Extensions::default(),
         }
     }
 }
 
 impl LocationSettings {
-    /// The extension with the time at which a waiver ends.
-    const WAIVER: u32 = 8;
-    /// The extension with the address of the remote that the location's storage has mounted.
-    const REMOTE: u32 = 10;
-    /// The extension that marks a directory on a mount with a write cache.
-    const WRITE_CACHE: u32 = 12;
-    /// The extension with the time of the last purge whose data an admin has erased from the location.
-    const ERASED_THROUGH: u32 = 14;
-    /// The extension with the time from which the leader renews the locks of the location's objects.
-    const LOCK_RENEWAL: u32 = 40;
-
     /// The defaults for a removable disk.
     pub fn removable() -> Self {
         let read_every_secs = Some(limits::COPY_READ_EVERY_SECS);
         Self { max_age_secs: 14 * DAY_SECS, read_every_secs, is_removable: true, ..Self::default() }
     }
 
-    /// The address of the SFTP server or rclone remote that holds its objects. It never has a credential.
-    pub fn remote(&self) -> Option<String> {
-        self.more.read("location", Self::REMOTE).ok().flatten()
-    }
-
-    /// Sets or clears the address of the remote that holds the objects.
-    pub fn with_remote(mut self, address: Option<String>) -> Self {
-        match address {
-            Some(address) => self.more.set(Self::REMOTE, &address),
-            None => self.more.remove(Self::REMOTE),
-        }
-        self
-    }
-
     /// Whether it is a disk that a person plugs in. A remote is removable too, but is mounted without help.
     pub fn is_disk(&self) -> bool {
-        self.is_removable && self.remote().is_none()
+        self.is_removable && self.remote.is_none()
     }
 
     /// Whether its storage may confirm objects that only a cache on the server holds.
     pub fn has_write_cache(&self) -> bool {
-        self.more.get(Self::WRITE_CACHE).is_some()
+        self.write_cache.is_some()
     }
 
-    /// Sets whether the storage may confirm objects that only a cache on the server holds.
-    pub fn with_write_cache(mut self, has_write_cache: bool) -> Self {
-        if has_write_cache {
-            self.more.set(Self::WRITE_CACHE, &true);
-        } else {
-            self.more.remove(Self::WRITE_CACHE);
-        }
-        self
-    }
-
-    /// The time at which an admin turned on the renewal of Object Lock, if it is on.
-    pub fn renews_locks_since(&self) -> Option<UnixMillis> {
-        self.more.read("location", Self::LOCK_RENEWAL).ok().flatten()
-    }
-
-    /// The same settings with renewal from this time on, or without it.
-    pub fn with_lock_renewal(mut self, since: Option<UnixMillis>) -> Self {
-        match since {
-            Some(since) => self.more.set(Self::LOCK_RENEWAL, &since),
-            None => self.more.remove(Self::LOCK_RENEWAL),
-        }
-        self
-    }
-
-    /// The time up to which the data of purged snapshots has left the location and its trash.
-    pub fn erased_through(&self) -> Option<UnixMillis> {
-        self.more.read("location", Self::ERASED_THROUGH).ok().flatten()
-    }
-
-    /// The same settings after an erasure of all that was purged up to this time.
-    pub fn with_erased_through(mut self, purged_at: UnixMillis) -> Self {
-        self.more.set(Self::ERASED_THROUGH, &purged_at);
-        self
+    /// The time of its last refill. Stored records may have that under the tag of `remote`.
+    pub fn refill_began(&self) -> Option<UnixMillis> {
+        self.refilled_at.or_else(|| self.more.read("location", 10).ok()?)
     }
 
     /// Whether an admin lets the copy give up everything that the primary has pruned, without any delay.
     pub fn has_waiver(&self, now: UnixMillis) -> bool {
-        let until: Option<UnixMillis> = self.more.read("location", Self::WAIVER).ok().flatten();
-        until.is_some_and(|until| now < until)
-    }
-
-    /// The same settings with a waiver that ends at this time, or without one.
-    pub fn with_waiver(mut self, until: Option<UnixMillis>) -> Self {
-        match until {
-            Some(until) => self.more.set(Self::WAIVER, &until),
-            None => self.more.remove(Self::WAIVER),
-        }
-        self
+        self.waived_until.is_some_and(|until| now < until)
     }
 }
 
@@ -180,21 +141,14 @@ impl Storage {
     /// The record's `Locations`. A record without that extension has only its primary, in slot 0 and under the
     /// storage's name.
     fn locations_extension(&self) -> Locations {
-        let stored = self.more.read("storage", LOCATIONS).ok().flatten();
+        let stored = self.locations.as_deref().cloned();
         stored.unwrap_or_else(|| Locations { name: self.name.clone(), ..Locations::default() })
-    }
-
-    /// Whether the record lists locations. It still does after its last copy was removed.
-    pub fn has_locations(&self) -> bool {
-        self.more.get(LOCATIONS).is_some()
     }
 
     /// The location to which clients write. It has the storage's name until a copy is promoted.
     pub fn primary(&self) -> Location {
         let Locations { slot, name, settings, since, .. } = self.locations_extension();
-        let mut storage = Self { name, ..self.clone() };
-        storage.more.remove(LOCATIONS);
-        Location { slot, storage, settings, since }
+        Location { slot, storage: Self { name, locations: None, ..self.clone() }, settings, since }
     }
 
     /// The copies.
@@ -272,13 +226,6 @@ impl Storage {
         self.replace_locations(locations)
     }
 
-    /// Takes over the copies, and the primary's slot and settings, from an earlier record of this storage.
-    pub fn keep_locations_of(&mut self, earlier: &Self) {
-        if earlier.has_locations() {
-            self.more.set(LOCATIONS, &earlier.locations_extension());
-        }
-    }
-
     /// Whether both have the same endpoint, bucket and prefix.
     pub fn has_same_address(&self, other: &Self) -> bool {
         (&self.endpoint, &self.bucket, &self.prefix) == (&other.endpoint, &other.bucket, &other.prefix)
@@ -301,12 +248,12 @@ impl Storage {
 
     /// Rewrites the record with these locations, of which the first is the primary.
     fn replace_locations(&mut self, mut locations: Vec<Location>) -> Result<(), Failure> {
-        locations.iter_mut().for_each(|location| location.storage.more.remove(LOCATIONS));
+        locations.iter_mut().for_each(|location| location.storage.locations = None);
         let last_slot =
             locations.iter().map(|location| location.slot).fold(self.locations_extension().last_slot, Slot::max);
         let Location { slot, mut storage, settings, since } = locations.remove(0);
         let name = std::mem::replace(&mut storage.name, self.name.clone());
-        storage.more.set(LOCATIONS, &Locations { slot, name, settings, since, copies: locations, last_slot });
+        storage.locations = Some(Box::new(Locations { slot, name, settings, since, copies: locations, last_slot }));
         if codec::encode(&storage).len() > limits::RECORD_BYTES_MAX - limits::RECORD_HEAD_BYTES_MAX {
             return Err(Failure::invalid(
                 "the CA certificates of all locations do not fit into one record: give only the root certificates",

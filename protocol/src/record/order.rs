@@ -4,7 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Selector;
 use crate::{
-    codec::{blob::Blob, extensions::Extensions},
+    codec::{
+        blob::Blob,
+        extensions::{Extensible, Extensions},
+    },
     ids::OrderId,
     job::JobName,
     replicated::RunKey,
@@ -12,7 +15,8 @@ use crate::{
 };
 
 /// An order. It expires within days, so it is kept in the ledger and not in the record set.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
+#[extensible(stored)]
 pub struct Order {
     /// Its id.
     pub id: OrderId,
@@ -24,54 +28,23 @@ pub struct Order {
     pub given: UnixMillis,
     /// The time after which clients no longer start it.
     pub expires: UnixMillis,
-    /// Extension fields.
+    /// The files of a `Task::Restore`.
+    #[tag(2)]
+    pub source: Option<RestoreSource>,
+    /// The one job of a `Task::BackUp`. Without one, it runs all jobs that are ready.
+    #[tag(4)]
+    pub job: Option<JobName>,
+    /// The one run of a `Task::Diagnose`. Without one, it asks about the latest runs.
+    #[tag(6)]
+    pub run: Option<RunKey>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
 impl Order {
-    /// The extension that has the `RestoreSource` of a `Task::Restore`.
-    const SOURCE: u32 = 2;
-
-    /// The extension that has the `JobName` of a `Task::BackUp`.
-    const JOB: u32 = 4;
-
-    /// The extension that has the `RunKey` of a `Task::Diagnose`.
-    const RUN: u32 = 6;
-
-    /// The one run that an order to diagnose asks about. Without one, it asks about the latest runs.
-    pub fn run(&self) -> Option<RunKey> {
-        self.more.read("order", Self::RUN).ok().flatten()
-    }
-
-    /// The same order, about one run.
-    pub fn with_run(mut self, run: &RunKey) -> Self {
-        self.more.set(Self::RUN, run);
-        self
-    }
-
-    /// The one job that an order to back up names. Without one, it runs all jobs that are ready.
-    pub fn job(&self) -> Option<JobName> {
-        self.more.read("order", Self::JOB).ok().flatten()
-    }
-
-    /// The same order, for one job.
-    pub fn with_job(mut self, job: &JobName) -> Self {
-        self.more.set(Self::JOB, job);
-        self
-    }
-
     /// The files to restore, if this is an order to restore.
     pub fn restore_source(&self) -> Option<RestoreSource> {
-        if self.task != Task::Restore {
-            return None;
-        }
-        self.more.read("order", Self::SOURCE).ok().flatten()
-    }
-
-    /// The same order, with the files to restore.
-    pub fn with_restore_source(mut self, source: &RestoreSource) -> Self {
-        self.more.set(Self::SOURCE, source);
-        self
+        self.source.clone().filter(|_| self.task == Task::Restore)
     }
 }
 

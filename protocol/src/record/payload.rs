@@ -227,7 +227,7 @@ impl Payload {
             }
             Self::Domain(domain) => domain.more.check_critical("domain", &[]),
             Self::Storage(storage) => storage.more.check_critical("storage", &[]),
-            Self::Token(terms) => terms.check_critical(),
+            Self::Token(terms) => terms.more.check_critical("token", &[1]),
             Self::MemberSecrets(secrets) => secrets.more.check_critical("secrets", &[]),
             Self::AdminSecrets(secrets) => secrets.more.check_critical("secrets", &[]),
             Self::ClientName(named) => named.more.check_critical("client name", &[]),

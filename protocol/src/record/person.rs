@@ -4,13 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Selector;
 use crate::{
-    codec::extensions::Extensions,
+    codec::extensions::{Extensible, Extensions},
     ids::{ClientId, PublicKey},
     time::UnixMillis,
 };
 
 /// A role that an admin has granted to a person.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct Person {
     /// The key that authenticates the person's connections and signs their orders.
     pub key: PublicKey,
@@ -20,7 +20,10 @@ pub struct Person {
     pub role: Option<Role>,
     /// The time at which the role expires.
     pub expires: UnixMillis,
-    /// Extension fields.
+    /// The page, if this is the role of a web service.
+    #[tag(90)]
+    pub page: Option<ServedPage>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
@@ -45,20 +48,6 @@ pub struct ServedPage {
 }
 
 impl Person {
-    /// The extension that has a `ServedPage`.
-    const PAGE: u32 = 90;
-
-    /// The page, if this is the role of a web service.
-    pub fn page(&self) -> Option<ServedPage> {
-        self.more.read("person", Self::PAGE).ok().flatten()
-    }
-
-    /// The same role, for the web service that serves this page.
-    pub fn with_page(mut self, page: &ServedPage) -> Self {
-        self.more.set(Self::PAGE, page);
-        self
-    }
-
     /// Whether the person may give an order to the selected clients at `now`.
     pub fn may_order(&self, to: &Selector, now: UnixMillis) -> bool {
         let role_allows = match self.role {

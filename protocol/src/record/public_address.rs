@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::{Orchestrator, Storage, is_address};
 use crate::limits;
 
-const ORCHESTRATOR_TAG: u32 = 2;
-const STORAGE_TAG: u32 = 8;
-
 /// The URL of an orchestrator's WebSocket: `ws://host:port[/path]`, or `wss://` behind a reverse proxy with TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TunnelUrl {
@@ -76,30 +73,14 @@ impl fmt::Display for Route {
 impl Orchestrator {
     /// Its public address, if an admin has set one.
     pub fn public_address(&self) -> Option<TunnelUrl> {
-        TunnelUrl::parse(&self.more.read::<String>("orchestrator", ORCHESTRATOR_TAG).ok()??)
-    }
-
-    /// Sets or clears the public address.
-    pub fn set_public_address(&mut self, address: Option<&TunnelUrl>) {
-        match address {
-            Some(address) => self.more.set(ORCHESTRATOR_TAG, &address.to_string()),
-            None => self.more.remove(ORCHESTRATOR_TAG),
-        }
+        TunnelUrl::parse(self.public.as_ref()?)
     }
 }
 
 impl Storage {
     /// A second `host:port` that leads to the endpoint's TLS server. It stays with its location in a promotion.
     pub fn public_address(&self) -> Option<String> {
-        self.more.read::<String>("storage", STORAGE_TAG).ok()?.filter(|address| is_address(address))
-    }
-
-    /// Sets or clears the public address.
-    pub fn set_public_address(&mut self, address: Option<&str>) {
-        match address {
-            Some(address) => self.more.set(STORAGE_TAG, &address),
-            None => self.more.remove(STORAGE_TAG),
-        }
+        self.public.clone().filter(|address| is_address(address))
     }
 }
 

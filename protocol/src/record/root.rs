@@ -106,7 +106,7 @@ mod tests {
     fn signed(by: u8, line: &[(u8, u8)]) -> Record {
         let cluster = ClusterId::of_root(&root(1).public());
         let (admins, orchestrators, more) = Default::default();
-        let mut keyset = Keyset { name: "test".into(), admins, orchestrators, founds: false, more };
+        let mut keyset = Keyset { name: "test".into(), admins, orchestrators, founds: false, release_key: None, more };
         line.iter().for_each(|(from, to)| keyset.append_next_root(cluster, &root(*from), root(*to).public()).unwrap());
         Record::sign(&root(by), cluster, Version::first(9), Payload::Keyset(keyset))
     }

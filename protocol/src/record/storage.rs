@@ -3,13 +3,14 @@
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
+use super::location::Locations;
 use crate::{
-    codec::extensions::Extensions,
+    codec::extensions::{Extensible, Extensions},
     ids::{Hash, RepositoryId},
 };
 
 /// An object storage, and where in it the repository lies.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct Storage {
     /// The repository there.
     pub repository: RepositoryId,
@@ -30,7 +31,19 @@ pub struct Storage {
     pub ca_certificates: Vec<Vec<u8>>,
     /// The `Committed::hash` of the storage's credential.
     pub credential: Hash,
-    /// Extension fields.
+    /// The bits of its [`StorageFlag`]s.
+    #[tag(2)]
+    pub flags: u64,
+    /// The copies, and the rest of the primary. They stay `Some` after the last copy was removed.
+    #[tag(4)]
+    pub locations: Option<Box<Locations>>,
+    /// The capacity in bytes that an admin has stated. It causes warnings, and refuses nothing.
+    #[tag(6)]
+    pub capacity: Option<u64>,
+    /// The unchecked text of [`Self::public_address`].
+    #[tag(8)]
+    pub public: Option<String>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
@@ -56,24 +69,14 @@ pub enum StorageFlag {
 }
 
 impl Storage {
-    /// The extension that holds the flags.
-    const FLAGS: u32 = 2;
-
-    fn flags(&self) -> u64 {
-        self.more.read("storage", Self::FLAGS).ok().flatten().unwrap_or(0)
-    }
-
     /// Whether it has this property.
     pub fn has_flag(&self, flag: StorageFlag) -> bool {
-        self.flags() & flag as u64 != 0
+        self.flags & flag as u64 != 0
     }
 
-    /// Sets or clears a property. A storage without any has no extension for them.
+    /// Sets or clears a property.
     pub fn set_flag(&mut self, flag: StorageFlag, is_set: bool) {
-        match if is_set { self.flags() | flag as u64 } else { self.flags() & !(flag as u64) } {
-            0 => self.more.remove(Self::FLAGS),
-            flags => self.more.set(Self::FLAGS, &flags),
-        }
+        self.flags = if is_set { self.flags | flag as u64 } else { self.flags & !(flag as u64) };
     }
 
     /// The credential to record for this storage, which an admin has reached with `used`. A storage with a role

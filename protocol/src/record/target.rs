@@ -2,10 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{codec::extensions::Extensions, ids::Hash, replicated::Severity};
+use crate::{
+    codec::extensions::{Extensible, Extensions},
+    ids::Hash,
+    replicated::Severity,
+};
 
 /// A recipient of alerts. It may contain secrets, so only admins and orchestrators can read it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct Target {
     /// The name that people and policies use.
     pub name: String,
@@ -13,7 +17,13 @@ pub struct Target {
     pub channel: Option<Channel>,
     /// The filter for its alerts.
     pub matcher: Matcher,
-    /// Extension fields.
+    /// Whether it receives a report every week.
+    #[tag(2)]
+    pub wants_weekly_report: bool,
+    /// The certificates to trust for its server, in DER. If there are none, the machine's trust store is used.
+    #[tag(4)]
+    pub certificates: Vec<Vec<u8>>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
@@ -66,35 +76,9 @@ pub struct Matcher {
 }
 
 impl Target {
-    /// The extension that asks for the weekly report.
-    const WEEKLY_REPORT: u32 = 2;
-    /// The extension that holds the trusted certificates.
-    const CERTIFICATES: u32 = 4;
-
     /// The id of the record about a target of this name.
     pub fn id_of(name: &str) -> Hash {
         Hash::of(name.as_bytes())
-    }
-
-    /// Whether the target receives a report every week.
-    pub fn wants_weekly_report(&self) -> bool {
-        self.more.get(Self::WEEKLY_REPORT).is_some()
-    }
-
-    /// Asks for a report every week.
-    pub fn set_weekly_report(&mut self) {
-        self.more.set(Self::WEEKLY_REPORT, &());
-    }
-
-    /// The certificates to trust for the target's server, in DER: those of CAs, or the server's own. If there are none,
-    /// the machine's trust store is used.
-    pub fn certificates(&self) -> Vec<Vec<u8>> {
-        self.more.read("target", Self::CERTIFICATES).ok().flatten().unwrap_or_default()
-    }
-
-    /// Sets the certificates to trust.
-    pub fn set_certificates(&mut self, certificates: &[Vec<u8>]) {
-        self.more.set(Self::CERTIFICATES, &certificates);
     }
 }
 
@@ -123,15 +107,21 @@ mod tests {
 
     #[test]
     fn settings_are_extensions_that_older_releases_skip() {
-        let mut target =
-            Target { name: "ops".into(), channel: None, matcher: Matcher::default(), more: Extensions::default() };
-        assert!(!target.wants_weekly_report() && target.certificates().is_empty());
+        let mut target = Target {
+            name: "ops".into(),
+            channel: None,
+            matcher: Matcher::default(),
+            wants_weekly_report: false,
+            certificates: Vec::new(),
+            more: Extensions::default(),
+        };
+        assert!(!target.wants_weekly_report && target.certificates.is_empty());
 
-        target.set_weekly_report();
-        target.set_certificates(&[vec![0x30, 0]]);
+        target.wants_weekly_report = true;
+        target.certificates = vec![vec![0x30, 0]];
         assert_eq!(codec::encode(&target.more), [2, 2, 0, 4, 4, 1, 2, 0x30, 0]);
         assert_eq!(target.more.check_critical("target", &[]), Ok(()));
-        assert!(target.wants_weekly_report());
-        assert_eq!(target.certificates(), [[0x30, 0]]);
+        assert!(target.wants_weekly_report);
+        assert_eq!(target.certificates, [[0x30, 0]]);
     }
 }

@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec::{DecodeError, extensions::Extensions},
+    codec::extensions::{Extensible, Extensions},
     ids::{ClientId, DomainId, TokenId},
     time::UnixMillis,
 };
 
 /// The conditions under which a token enrolls clients.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
 pub struct TokenTerms {
     /// The token's public key, which verifies redemptions.
     pub token: TokenId,
@@ -26,7 +26,10 @@ pub struct TokenTerms {
     /// The domain's secrets, encrypted with a key derived from the token and its enrollment secret.
     #[serde(with = "serde_bytes")]
     pub welcome: Vec<u8>,
-    /// Extension fields.
+    /// The additional terms, if this is a recovery token.
+    #[tag(1)]
+    pub recovery: Option<RecoveryTerms>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
@@ -52,25 +55,4 @@ pub enum Revoked {
     Keys,
     /// It is revoked permanently.
     Client,
-}
-
-impl TokenTerms {
-    /// The critical extension that has `RecoveryTerms`.
-    const RECOVERY: u32 = 1;
-
-    /// Makes these the terms of a recovery token.
-    pub fn set_recovery(&mut self, recovery: &RecoveryTerms) {
-        self.more.set(Self::RECOVERY, recovery);
-    }
-
-    /// The additional terms, if this is a recovery token.
-    pub fn recovery(&self) -> Option<RecoveryTerms> {
-        self.more.read("token", Self::RECOVERY).ok().flatten()
-    }
-
-    /// Refuses critical extensions that are unknown or malformed.
-    pub(super) fn check_critical(&self) -> Result<(), DecodeError> {
-        self.more.read::<RecoveryTerms>("token", Self::RECOVERY)?;
-        self.more.check_critical("token", &[Self::RECOVERY])
-    }
 }

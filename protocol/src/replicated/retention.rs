@@ -6,7 +6,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec::{self, DecodeError, extensions::Extensions},
+    codec::{
+        self, DecodeError,
+        extensions::{Extensible, Extensions},
+    },
     crypto::sign::{self, Signed, Signer},
     ids::{ClientId, ClusterId, LeaseId, RepositoryId, SnapshotId},
     job::JobId,
@@ -87,7 +90,8 @@ pub enum DispositionAction {
 }
 
 /// A person's signed instruction about snapshots of one client (`sign::DISPOSITIONS`).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
+#[extensible(stored)]
 pub struct DispositionStatement {
     /// The cluster that it is meant for.
     pub cluster: ClusterId,
@@ -102,31 +106,27 @@ pub struct DispositionStatement {
     /// The snapshots.
     #[serde(deserialize_with = "codec::at_most::<{ limits::MARKS_AT_ONCE }, _, _>")]
     pub snapshots: Vec<SnapshotId>,
-    /// Room to grow.
+    /// The replacements of the first `snapshots`, if it declares any.
+    #[tag(1, if_malformed = Some(Vec::new()))]
+    pub successors: Option<Vec<SnapshotId>>,
+    /// The signer's time, if it gives up all backups of the client, including those that are not listed.
+    #[tag(2)]
+    pub gives_up_all_at: Option<UnixMillis>,
+    /// Whether an undelete also brings back purged snapshots, because a copy still has their data.
+    #[tag(3)]
+    pub undoes_purges: bool,
+    /// The same as `gives_up_all_at`, for one job. `None` is `main`.
+    #[tag(4)]
+    pub gives_up_job: Option<(UnixMillis, Option<JobId>)>,
+    /// The other extensions.
     pub more: Extensions,
 }
 
 impl DispositionStatement {
     const WHAT: &str = "statement about snapshots";
-    /// The critical extension with the replacements of the first snapshots.
-    const REPLACEMENTS: u32 = 1;
-    /// The extension with the time at which the signer gave up all backups of the client.
-    const GIVES_UP_ALL: u32 = 2;
-    /// The empty, critical extension that lets an undelete bring back purged snapshots.
-    const UNDOES_PURGES: u32 = 3;
-    /// The extension with the time at which the signer gave up all backups of one job, and that job.
-    const GIVES_UP_JOB: u32 = 4;
-
-    /// Whether it declares replacements, even an empty or unreadable list of them.
-    pub fn has_replacements(&self) -> bool {
-        self.more.get(Self::REPLACEMENTS).is_some()
-    }
-
     /// The originals with the snapshots that take their places.
     pub fn replacements(&self) -> Vec<(SnapshotId, SnapshotId)> {
-        let replacements: Vec<SnapshotId> =
-            self.more.read(Self::WHAT, Self::REPLACEMENTS).ok().flatten().unwrap_or_default();
-        self.snapshots.iter().copied().zip(replacements).collect()
+        self.snapshots.iter().copied().zip(self.successors.iter().flatten().copied()).collect()
     }
 
     /// Makes it a statement that forgets these originals, and gives their places to their replacements.
@@ -134,40 +134,18 @@ impl DispositionStatement {
         let (originals, replacements): (Vec<SnapshotId>, Vec<SnapshotId>) = pairs.iter().copied().unzip();
         self.action = DispositionAction::Forget;
         self.snapshots = originals;
-        self.more.set(Self::REPLACEMENTS, &replacements);
-    }
-
-    /// The signer's time, if the statement belongs to a command that gave up all backups of the client.
-    pub fn gives_up_all_at(&self) -> Option<UnixMillis> {
-        self.more.read(Self::WHAT, Self::GIVES_UP_ALL).ok().flatten()
-    }
-
-    /// Records that the signer gives up all backups of the client, including those that are not listed.
-    pub fn set_gives_up_all(&mut self, at: UnixMillis) {
-        self.more.set(Self::GIVES_UP_ALL, &at);
+        self.successors = Some(replacements);
     }
 
     /// The signer's time, if the statement belongs to a command that gave up all backups of this job or of its client.
     pub fn gives_up_job_at(&self, job: Option<JobId>) -> Option<UnixMillis> {
-        let given_up: Option<(UnixMillis, Option<JobId>)> =
-            self.more.read(Self::WHAT, Self::GIVES_UP_JOB).ok().flatten();
-        given_up.filter(|(_, named)| *named == job).map(|(at, _)| at).or(self.gives_up_all_at())
+        self.gives_up_job.filter(|(_, named)| *named == job).map(|(at, _)| at).or(self.gives_up_all_at)
     }
 
-    /// Records that the signer gives up all backups of one job, including those that are not listed. None is `main`.
-    pub fn set_gives_up_job(&mut self, job: Option<JobId>, at: UnixMillis) {
-        self.more.set(Self::GIVES_UP_JOB, &(at, job));
-    }
-
-    /// Whether it also applies to purged snapshots.
-    pub fn undoes_purges(&self) -> bool {
-        self.more.get(Self::UNDOES_PURGES).is_some()
-    }
-
-    /// Makes it a statement that undeletes its snapshots even if they are purged, because a copy still has their data.
+    /// Makes it a statement that undeletes its snapshots even if they are purged.
     pub fn set_undoes_purges(&mut self) {
         self.action = DispositionAction::Undelete;
-        self.more.set(Self::UNDOES_PURGES, &());
+        self.undoes_purges = true;
     }
 
     /// Signs it.
@@ -178,7 +156,7 @@ impl DispositionStatement {
     /// Checks the signature and decodes it. The caller checks the author's role.
     pub fn verify(signed: &Signed) -> Result<Self, DecodeError> {
         let statement: Self = signed.verify_and_decode(Self::WHAT, sign::DISPOSITIONS)?;
-        statement.more.check_critical(Self::WHAT, &[Self::REPLACEMENTS, Self::UNDOES_PURGES]).map(|()| statement)
+        statement.more.check_critical(Self::WHAT, &[1, 3]).map(|()| statement)
     }
 }
 

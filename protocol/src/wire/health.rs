@@ -11,7 +11,6 @@ use crate::{
         extensions::{Extensible, Extensions},
     },
     ids::{ClientId, Hash, RepositoryId},
-    record::Storage,
     replicated::{Cause, CopyShortfall, HealthIssue},
     time::UnixMillis,
 };
@@ -146,22 +145,5 @@ impl NodeStatus {
         });
         self.storages = Some(storages);
         self
-    }
-}
-
-impl Storage {
-    const CAPACITY: u32 = 6;
-
-    /// The capacity in bytes that an admin has stated. It causes warnings, and refuses nothing.
-    pub fn capacity(&self) -> Option<u64> {
-        self.more.read("storage", Self::CAPACITY).ok().flatten()
-    }
-
-    /// Sets or clears the stated capacity.
-    pub fn set_capacity(&mut self, capacity: Option<u64>) {
-        match capacity {
-            Some(bytes) => self.more.set(Self::CAPACITY, &bytes),
-            None => self.more.remove(Self::CAPACITY),
-        }
     }
 }

@@ -59,6 +59,10 @@ fn the_simulated_storage_conforms() {
         prefix: "some/prefix".into(),
         virtual_host: false,
         ca_certificates: Vec::new(),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
         credential: Default::default(),
     };

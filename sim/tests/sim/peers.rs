@@ -27,6 +27,7 @@ fn keyset(root: &Signer, number: u64, orchestrators: &[Orchestrator]) -> Record 
         admins: Vec::new(),
         orchestrators: orchestrators.to_vec(),
         founds: true,
+        release_key: None,
         more: Default::default(),
     };
     Record::sign(root, ClusterId::of_root(&root.public()), Version::first(number), Payload::Keyset(keyset))
@@ -57,7 +58,7 @@ fn address_counts_as_an_orchestrator_only_after_a_successful_call() {
             let name = "callee".into();
             let sealing = EncryptionKey([0; 32]);
             let address = at.to_string();
-            let other = Orchestrator { name, key, sealing, voter: 1, address, more: Default::default() };
+            let other = Orchestrator { name, key, sealing, voter: 1, address, public: None, more: Default::default() };
             let root = Signer::from_seed(&[1; 32]);
             let mut records = RecordSet::new(ClusterId::of_root(&root.public()), root.public());
             records.insert(keyset(&root, 1, std::slice::from_ref(&other)));

@@ -149,6 +149,10 @@ fn storage() -> Storage {
         prefix: String::new(),
         virtual_host: false,
         ca_certificates: Vec::new(),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
         credential: Default::default(),
     }

@@ -27,7 +27,7 @@ async fn order_needs_a_restore_directory_or_a_granted_folder() {
     ] {
         machine.files.set_system(system);
         let source = RestoreSource { snapshot: "latest".into(), path: Blob(path.as_bytes().to_vec()) };
-        let order = order(1, Task::Restore).with_restore_source(&source);
+        let order = Order { source: Some(source.clone()), ..order(1, Task::Restore) };
         let cancel = CancellationToken::new();
         let finished = Box::pin(client.restore_ordered(&order, restore_dir.map(Path::new), &cancel)).await;
         assert_eq!(finished.run.failed, Some(cause), "{path}");

@@ -114,7 +114,7 @@ impl Client {
 
         self.check_access(configuration, request).await.map_err(with_cause)?;
         if self.is_storage_full(configuration).await {
-            let enlarge = match configuration.storage.capacity() {
+            let enlarge = match configuration.storage.capacity {
                 Some(_) => "enlarge it and raise its stated capacity",
                 None => "enlarge it",
             };
@@ -154,7 +154,7 @@ impl Client {
             let mut last_runs = JobRuns::load_all(&self.env).into_iter().filter_map(|(_, runs)| runs.last_backup);
             last_runs.any(|last| last.run.failed == Some(Cause::STORAGE_FULL))
         };
-        is_reported && (configuration.storage.capacity().is_none() || was_refused())
+        is_reported && (configuration.storage.capacity.is_none() || was_refused())
     }
 }
 

@@ -129,8 +129,7 @@ impl ClientConfiguration {
             orders.iter().filter_map(|order| orders::verify(order, records, &selection.attributes, now)).collect();
         let storage = selection.storage(records)?.clone();
         let layers = selection.layers();
-        let (keyset, release_key) =
-            records.keyset().map_or((0, None), |(number, keyset)| (number, keyset.release_key()));
+        let (keyset, release_key) = records.keyset().map_or((0, None), |(number, keyset)| (number, keyset.release_key));
         Ok((
             storage,
             SignedPolicy {

@@ -41,6 +41,8 @@ fn domain(id: DomainId) -> Payload {
         chunker: Chunker { min: 1 << 18, average: 1 << 20, max: 4 << 20 },
         codec: Codec::Zstd(1),
         generation: 0,
+        escrow: None,
+        is_removed: false,
         more: Default::default(),
         index: Default::default(),
     })
@@ -57,6 +59,7 @@ pub(crate) fn records() -> RecordSet {
             admins,
             orchestrators: Vec::new(),
             founds: true,
+            release_key: None,
             more: Default::default(),
         }),
     );
@@ -69,6 +72,10 @@ pub(crate) fn records() -> RecordSet {
         prefix: "p".into(),
         virtual_host: false,
         ca_certificates: Vec::new(),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
         credential: Default::default(),
     };

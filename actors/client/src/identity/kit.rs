@@ -83,7 +83,7 @@ fn terms_after_root_rotation(offered: Escrow, pinned: Option<Escrow>) -> Option<
     let pinned = pinned.filter(|pinned| pinned.cluster == offered.cluster && pinned.domain == offered.domain);
     let recipient = terms_without_downgrade(offered.clone(), pinned)?.recipient();
     Some(match &recipient.hybrid {
-        Some(hybrid) => offered.with_hybrid_key(hybrid),
+        Some(hybrid) => Escrow { hybrid: Some(hybrid.clone()), ..offered },
         None => offered,
     })
 }
@@ -128,7 +128,7 @@ impl Client {
         let offered = configuration.escrow_terms(&configuration.domain)?;
         let pinned_record = HYBRID_ESCROW.load(&*self.env.disk);
         let pinned = pinned_record.as_ref().and_then(|domain| configuration.escrow_terms(domain));
-        let is_newer = pinned.as_ref().is_none_or(|pinned| offered.set_at() > pinned.set_at());
+        let is_newer = pinned.as_ref().is_none_or(|pinned| offered.set_at > pinned.set_at);
         if offered.is_hybrid()
             && is_newer
             && let Err(failure) = HYBRID_ESCROW.write(&*self.env.disk, &configuration.domain)
@@ -149,7 +149,7 @@ impl Client {
         configuration: &ClientConfiguration,
         author: &AuthorKeys,
     ) -> Result<Option<EncryptedBox>, Failure> {
-        let Some(terms) = self.trusted_escrow_terms(configuration).filter(|terms| terms.binding().is_some()) else {
+        let Some(terms) = self.trusted_escrow_terms(configuration).filter(|terms| terms.binding.is_some()) else {
             return Ok(None);
         };
         // The user may have changed the consent since this process started.
@@ -237,13 +237,21 @@ mod tests {
 
     fn terms(key: u8, set_at: u64) -> Escrow {
         let key = EscrowKey(EncryptionKey([key; 32]));
-        let terms = Escrow { cluster: ClusterId([1; 32]), domain: DomainId([2; 16]), key, more: Default::default() };
-        terms.with_set_at(UnixMillis(set_at))
+        let terms = Escrow {
+            cluster: ClusterId([1; 32]),
+            domain: DomainId([2; 16]),
+            key,
+            binding: None,
+            hybrid: None,
+            set_at: Default::default(),
+            more: Default::default(),
+        };
+        Escrow { set_at: UnixMillis(set_at), ..terms }
     }
 
     #[test]
     fn hybrid_key_outlasts_a_root_rotation() {
-        let hybrid = |terms: Escrow, byte: u8| terms.with_hybrid_key(&HybridKey(Blob(vec![byte])));
+        let hybrid = |terms: Escrow, byte: u8| Escrow { hybrid: Some(HybridKey(Blob(vec![byte]))), ..terms };
         let followed = |offered: Escrow| terms_after_root_rotation(offered, Some(hybrid(terms(1, 10), 3)));
         assert_eq!(followed(terms(1, 0)), Some(hybrid(terms(1, 0), 3)), "the same key, from before the upgrade");
         assert_eq!(followed(terms(2, 9)), None, "an earlier key");

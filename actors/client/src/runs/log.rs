@@ -159,6 +159,9 @@ mod tests {
             task: Task::BackUp,
             given: UnixMillis(given.into()),
             expires: UnixMillis(1000),
+            source: None,
+            job: None,
+            run: None,
             more: Default::default(),
         };
         (order, PublicKey([0; 32]))

@@ -28,8 +28,8 @@ impl ManifestFigures {
         let totals = CommitTotals {
             stats: manifest.stats,
             counts: commit.file_counts.unwrap_or_default(),
-            excluded: manifest.excluded_files(),
-            is_rewritten: manifest.original().is_some(),
+            excluded: manifest.excluded_files,
+            is_rewritten: manifest.original.is_some(),
             bytes_added: None,
         };
         Some(Self { contents: SnapshotContents::of(manifest), totals })

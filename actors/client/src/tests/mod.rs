@@ -82,6 +82,9 @@ pub fn order(number: u8, task: Task) -> Order {
         task,
         given: UnixMillis(START.0 - 1000 + u64::from(number)),
         expires: START.plus_secs(86_400),
+        source: None,
+        job: None,
+        run: None,
         more: Default::default(),
     }
 }

@@ -121,6 +121,10 @@ mod tests {
             virtual_host: false,
             ca_certificates: Vec::new(),
             credential: Default::default(),
+            flags: 0,
+            locations: None,
+            capacity: None,
+            public: None,
             more: Default::default(),
         };
         let command = "add main --refill --endpoint https://nas.lan:9300/nuthatch/repository --credentials-file FILE";

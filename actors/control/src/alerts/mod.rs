@@ -322,7 +322,14 @@ mod tests {
     }
 
     fn target(matcher: Matcher) -> Target {
-        Target { name: "ops".into(), channel: Some(Channel::Command("page".into())), matcher, more: Default::default() }
+        Target {
+            name: "ops".into(),
+            channel: Some(Channel::Command("page".into())),
+            matcher,
+            wants_weekly_report: false,
+            certificates: Vec::new(),
+            more: Default::default(),
+        }
     }
 
     #[test]

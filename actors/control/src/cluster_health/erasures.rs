@@ -65,7 +65,7 @@ fn unfinished_erasure(
 /// Whether a copy may still have data that was purged at this time. `snapshot erase` marks only the locations whose
 /// trash it can empty, so a bucket counts only until it has had a round.
 fn may_keep_purged(copy: &LocationStatus, purged_at: UnixMillis, now: UnixMillis) -> bool {
-    if purged_at < copy.since || copy.settings.erased_through() >= Some(purged_at) {
+    if purged_at < copy.since || copy.settings.erased_through >= Some(purged_at) {
         return false;
     }
     let has_had_round = copy.state.round.is_some_and(|round| round.began > purged_at);

@@ -145,6 +145,10 @@ mod tests {
             virtual_host: false,
             ca_certificates: Vec::new(),
             credential: Default::default(),
+            flags: 0,
+            locations: None,
+            capacity: None,
+            public: None,
             more: Default::default(),
         };
         let location = &Location { slot: 1, storage, settings: LocationSettings::default(), since: UnixMillis(0) };

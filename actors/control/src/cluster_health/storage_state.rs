@@ -85,7 +85,7 @@ fn describe_storage(
         let Some(location) = &record.and_then(|record| record.location(status.slot)) else { continue };
         let findings = &findings.get(&(repository, status.slot)).cloned().unwrap_or_default();
         let is_primary = status.slot == locations.primary.slot;
-        let stated_capacity = if is_primary { record.and_then(|record| record.capacity()) } else { None };
+        let stated_capacity = if is_primary { record.and_then(|record| record.capacity) } else { None };
         let space = space::effective_space(findings.space, stated_capacity, stored, growth);
         let state = &status.state;
         if is_primary {
@@ -211,7 +211,7 @@ fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMill
     if let Some(error) = error
         && !copy.settings.is_disk()
     {
-        let is_remote = copy.settings.remote().is_some();
+        let is_remote = copy.settings.remote.is_some();
         let outage = sentences::classify_outage(&error.message);
         let is_unserved = is_remote && outage == OutageCause::ConnectFailed;
         // An age limit above the default means that rounds are rarer, and so is a node that runs only for them.
@@ -287,7 +287,7 @@ mod tests {
         assert_eq!(issues(LocationSettings::default(), 3599), [(IssueKind::CopyFailing, Severity::Info)]);
         assert_eq!(issues(LocationSettings::default(), 3600), [(IssueKind::CopyFailing, Severity::Warning)]);
         assert_eq!(issues(LocationSettings::removable(), 3600), []);
-        let remote = LocationSettings::removable().with_remote(Some("sftp://box/backups".into()));
+        let remote = LocationSettings { remote: Some("sftp://box/backups".into()), ..LocationSettings::removable() };
         assert_eq!(issues(remote.clone(), 86_400), [(IssueKind::CopyFailing, Severity::Info)]);
         assert_eq!(issues(remote, 26 * 3600), [(IssueKind::CopyFailing, Severity::Warning)]);
     }
@@ -315,7 +315,7 @@ mod tests {
     #[test]
     fn a_remote_with_weekly_rounds_raises_no_alert_while_it_is_idle() {
         let weekly = LocationSettings { max_age_secs: 10 * 86_400, ..LocationSettings::removable() };
-        let settings = weekly.with_remote(Some("sftp://box/backups".into()));
+        let settings = LocationSettings { remote: Some("sftp://box/backups".into()), ..weekly };
         let (name, url, since) = Default::default();
         let mut copy = LocationStatus { slot: 1, name, url, settings, since, state: LocationState::default() };
         for (message, severity) in [("cannot connect to nas:9301", Severity::Info), ("box is full", Severity::Warning)]

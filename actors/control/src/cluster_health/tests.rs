@@ -45,6 +45,7 @@ fn orchestrator(number: u8) -> Orchestrator {
         sealing: EncryptionKey([number; 32]),
         voter: number.into(),
         address: format!("10.0.0.{number}:7300"),
+        public: None,
         more: Default::default(),
     }
 }
@@ -58,6 +59,7 @@ pub(super) fn well() -> Roster {
         admins: vec![],
         orchestrators: orchestrators.clone(),
         founds: true,
+        release_key: None,
         more: Default::default(),
     };
     let cluster = ClusterId::of_root(&root.public());

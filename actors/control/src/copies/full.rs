@@ -26,9 +26,9 @@ mod tests {
     #[test]
     fn a_waiver_ends_by_itself_or_when_it_is_withdrawn() {
         let settings = LocationSettings::removable();
-        let waived = settings.clone().with_waiver(Some(UnixMillis(1000)));
+        let waived = LocationSettings { waived_until: Some(UnixMillis(1000)), ..settings.clone() };
         assert_eq!(delay_secs(&waived, UnixMillis(999)), 0);
         assert_eq!(delay_secs(&waived, UnixMillis(1000)), settings.delay_secs);
-        assert_eq!(waived.with_waiver(None), settings);
+        assert_eq!(LocationSettings { waived_until: None, ..waived }, settings);
     }
 }

@@ -9,8 +9,6 @@ use protocol::{
 
 use crate::Ledger;
 
-/// The extension of a location's settings that holds the time of its last refill.
-const REFILLED_AT_EXTENSION: u32 = 10;
 /// The longest time for which a refill waits for a copy. One that never returns must not hide a failing disk.
 const REFILL_SECS_MAX: u64 = 30 * 86_400;
 /// The time in which the leader may return objects before it has the record with the date.
@@ -22,18 +20,13 @@ pub fn begin(storage: &mut Storage, now: UnixMillis) -> Result<(), Failure> {
         return Ok(());
     }
     let mut primary = storage.primary();
-    primary.settings.more.set(REFILLED_AT_EXTENSION, &now);
+    primary.settings.refilled_at = Some(now);
     storage.set_location(primary)
-}
-
-/// The time of a primary's last refill.
-pub fn refill_began(settings: &LocationSettings) -> Option<UnixMillis> {
-    settings.more.read("location", REFILLED_AT_EXTENSION).ok().flatten()
 }
 
 /// Whether some copy has not completed a round since the primary's refill began.
 pub fn is_running(storage: &Storage, ledger: &Ledger, now: UnixMillis) -> bool {
-    let Some(began) = refill_began(&storage.primary().settings) else { return false };
+    let Some(began) = storage.primary().settings.refill_began() else { return false };
     let mut rounds =
         storage.copies().into_iter().map(|copy| ledger.location_state(&storage.repository, copy.slot).round);
     now < began.plus_secs(REFILL_SECS_MAX) && rounds.any(|round| round.is_none_or(|round| round.began < began))
@@ -41,5 +34,5 @@ pub fn is_running(storage: &Storage, ledger: &Ledger, now: UnixMillis) -> bool {
 
 /// Whether these repairs were those of the disk or bucket that a refill has replaced.
 pub fn predates_refill(settings: &LocationSettings, repairs: &CopyRepairs) -> bool {
-    refill_began(settings).is_some_and(|began| repairs.at < began.plus_secs(RECORD_DELAY_SECS))
+    settings.refill_began().is_some_and(|began| repairs.at < began.plus_secs(RECORD_DELAY_SECS))
 }

@@ -50,7 +50,7 @@ impl HealthJudge {
         let values = selection.layers().resolve().values();
         let limits = [
             self.observed.free_bytes.get(&storage.repository).copied(),
-            storage.capacity().map(|limit| limit.saturating_sub(ledger.stored_bytes(&storage.repository))),
+            storage.capacity.map(|limit| limit.saturating_sub(ledger.stored_bytes(&storage.repository))),
             values.quota.map(|limit| limit.saturating_sub(ledger.bytes_of_client(&enrollment.client))),
             values.domain_quota.map(|limit| limit.saturating_sub(ledger.bytes_of_domain(&enrollment.domain))),
         ];

@@ -20,7 +20,7 @@ use crate::{
 
 /// The command that gives a copy a new credential or login, or accepts it empty. A disk has none.
 fn adopt_command(copy: &Location) -> Option<String> {
-    match copy.settings.remote() {
+    match &copy.settings.remote {
         Some(address) => Some(Cure::AdoptRemote(&copy.storage.name, &address).to_string()),
         None if copy.settings.is_disk() => None,
         None => Some(Cure::AdoptCopy(&copy.storage).to_string()),
@@ -57,7 +57,7 @@ pub fn late(copy: &str, settings: &LocationSettings, as_of: Option<UnixMillis>, 
 
 /// The issue of a copy whose rounds only a lost ledger had recorded. Disks and remotes must be set up on the new server.
 pub fn unchecked_since_rebuild(copy: &str, settings: &LocationSettings, severity: Severity) -> HealthIssue {
-    let step = match settings.remote() {
+    let step = match &settings.remote {
         Some(address) => format!("Run {} on the server.", Cure::AdoptRemote(copy, &address)),
         None if settings.is_disk() => {
             format!("Mount its disk, and run {} with its mount point.", Cure::AdoptDisk(copy))
@@ -112,7 +112,7 @@ pub fn failing(
     let problem = match record {
         None => problem.step(retry),
         // The leader sees only the storage in front of the remote. The command also tries the login.
-        Some(record) if record.settings.remote().is_some() => problem
+        Some(record) if record.settings.remote.is_some() => problem
             .step(format!("Run {run} on the server, which tries the remote and names the cause."))
             .otherwise(format!("If its login or its host key has changed, run {adopt}.")),
         Some(_) if matches!(outage, OutageCause::NoRoleCredential | OutageCause::RoleRefused) => {
@@ -132,7 +132,7 @@ pub fn emptied(copy: &Location, is_built_in: bool) -> HealthIssue {
     let problem = ProblemText::new(format!(
         "The copy {name} no longer holds the repository, so nothing can be restored from it."
     ));
-    let problem = if let Some(address) = copy.settings.remote() {
+    let problem = if let Some(address) = &copy.settings.remote {
         problem
             .step(format!("Bring the files at {address} back from the provider's snapshots, if it has any."))
             .otherwise(advice::restore_trash_advice())

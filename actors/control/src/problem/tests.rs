@@ -190,7 +190,10 @@ fn location(settings: LocationSettings) -> Location {
 }
 
 fn remote() -> Location {
-    location(LocationSettings::removable().with_remote(Some("sftp://box.example.org/backups".into())))
+    location(LocationSettings {
+        remote: Some("sftp://box.example.org/backups".into()),
+        ..LocationSettings::removable()
+    })
 }
 
 fn of_copies() -> Vec<HealthIssue> {

@@ -18,7 +18,7 @@ use protocol::{
 
 use crate::{
     Ledger, RecordSet,
-    copies::{CopyContents, Restorability, refill::refill_began},
+    copies::{CopyContents, Restorability},
     snapshots::fallback_originals,
 };
 
@@ -107,7 +107,7 @@ impl InheritedSnapshots {
     ) -> Vec<Self> {
         let Some(storage) = records.storage(repository) else { return Vec::new() };
         let primary = storage.primary();
-        let replaced_at = primary.since.max(refill_began(&primary.settings).unwrap_or_default());
+        let replaced_at = primary.since.max(primary.settings.refill_began().unwrap_or_default());
         let has_had_takeover = ledger.is_rebuilt() || replaced_at != UnixMillis(0);
         if !has_had_takeover {
             return Vec::new();

@@ -440,7 +440,7 @@ impl RecordSet {
         let all = Subject::Person(PublicKey([0; 32]))..=Subject::Person(PublicKey([u8::MAX; 32]));
         let services = self.winners_in(all).filter_map(|record| match record.payload() {
             Payload::Person(person) if person.role.is_some() && now < person.expires => {
-                Some((person.expires, person.page()?))
+                Some((person.expires, person.page.clone()?))
             }
             _ => None,
         });

@@ -32,7 +32,7 @@ impl RecordSet {
     pub fn check_name_is_free(&self, record: &Record) -> Result<(), Failure> {
         let (kind, name) = match record.payload() {
             _ if self.winner(&record.subject()).is_some() => return Ok(()),
-            Payload::Domain(new) if self.domains().any(|domain| domain.name == new.name && !domain.is_removed()) => {
+            Payload::Domain(new) if self.domains().any(|domain| domain.name == new.name && !domain.is_removed) => {
                 ("domain", &new.name)
             }
             Payload::Storage(new) if self.storages().any(|storage| storage.name == new.name) => ("storage", &new.name),

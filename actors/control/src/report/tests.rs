@@ -74,9 +74,16 @@ impl World {
 
     fn add_target(&mut self, name: &str, wants_report: bool) {
         let channel = Some(Channel::Command("page".into()));
-        let mut target = Target { name: name.into(), channel, matcher: Default::default(), more: Default::default() };
+        let mut target = Target {
+            name: name.into(),
+            channel,
+            matcher: Default::default(),
+            wants_weekly_report: false,
+            certificates: Vec::new(),
+            more: Default::default(),
+        };
         if wants_report {
-            target.set_weekly_report();
+            target.wants_weekly_report = true;
         }
         self.records.insert_all([testing::record(ADMINS[0], 0, Payload::Target(target))]);
     }

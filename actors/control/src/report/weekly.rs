@@ -41,7 +41,7 @@ pub fn targets_awaiting_report(records: &RecordSet, ledger: &Ledger, week: Repor
         ledger.last_report_week_sent(&target.name).is_some_and(|sent| sent == week.until || sent == next_end)
     };
     let is_owed = |(target, channel): &(&Target, &Channel)| {
-        target.wants_weekly_report() && !matches!(channel, Channel::Heartbeat { .. }) && !has_received(target)
+        target.wants_weekly_report && !matches!(channel, Channel::Heartbeat { .. }) && !has_received(target)
     };
     let targets: Vec<Target> = records.alert_targets().filter(is_owed).map(|(target, _)| target.clone()).collect();
 

@@ -110,7 +110,7 @@ impl RecordSet {
     pub fn released_holds(&self, client: &ClientId) -> HoldReleases {
         match self.winner(&Subject::ReleasedHolds(*client)).map(Record::payload) {
             Some(Payload::ReleasedHolds(released_through)) => {
-                HoldReleases { of_all: Some(released_through.through), by_series: released_through.series() }
+                HoldReleases { of_all: Some(released_through.through), by_series: released_through.series.clone() }
             }
             _ => HoldReleases::default(),
         }

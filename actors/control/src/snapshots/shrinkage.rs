@@ -43,7 +43,7 @@ impl SnapshotContents {
             files: manifest.stats.files,
             bytes: manifest.stats.bytes_source,
             sources: sources.collect(),
-            excluded: manifest.excluded_files(),
+            excluded: manifest.excluded_files,
             is_of_policy: SeriesNote::of(manifest).is_some_and(|note| note.is_of_policy),
         }
     }

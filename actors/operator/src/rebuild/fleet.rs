@@ -85,6 +85,7 @@ mod tests {
             admins: Vec::new(),
             orchestrators: Vec::new(),
             founds: true,
+            release_key: None,
             more: Default::default(),
         };
         RecoveredCluster {
@@ -128,6 +129,10 @@ mod tests {
             virtual_host: false,
             ca_certificates: Vec::new(),
             credential: Default::default(),
+            flags: 0,
+            locations: None,
+            capacity: None,
+            public: None,
             more: Default::default(),
         };
         OtherLocation { location: storage.primary(), was_primary, newer_snapshots, unreachable: None }

@@ -361,9 +361,9 @@ impl RecoveredCluster {
                 }
                 RecordedLocation::UnreachableFromHere => {}
                 RecordedLocation::Moved => {
-                    let repository = recorded.repository;
-                    let name = recorded.name.clone();
-                    let mut moved = Storage { repository, name, more: recorded.more.clone(), ..given.clone() };
+                    let Storage { repository, name, flags, locations, capacity, public, more, .. } = recorded.clone();
+                    let mut moved =
+                        Storage { repository, name, flags, locations, capacity, public, more, ..given.clone() };
                     moved.set_flag(StorageFlag::PlainHttp, given.has_flag(StorageFlag::PlainHttp));
                     moved.set_flag(StorageFlag::Role, credential.is_role());
                     self.moved_storage = Some(moved);

@@ -4,6 +4,7 @@
 //! that location's objects before the rebuild, unless both are the same directory.
 
 use env::Env;
+use protocol::record::LocationSettings;
 use protocol::{
     codec,
     failure::Failure,
@@ -54,11 +55,12 @@ impl RecoveredCluster {
 
         let mut primary = Storage { repository: self.repository, name: old.storage.name.clone(), ..address.clone() };
         if !primary.ca_certificates.is_empty() {
-            primary.set_public_address(old.storage.public_address().as_deref());
+            primary.public = old.storage.public_address().as_deref().map(ToString::to_string);
         }
-        if storage.has_locations() {
+        if storage.locations.is_some() {
             // The new primary is not on the old one's mount.
-            let mut settings = old.settings.clone().with_remote(None).with_write_cache(false);
+            let mut settings =
+                LocationSettings { write_cache: None, ..LocationSettings { remote: None, ..old.settings.clone() } };
             settings.is_removable &= !is_from_copy;
             storage.set_location(Location { storage: primary, settings, ..old })?;
         } else {

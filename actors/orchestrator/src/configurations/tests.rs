@@ -36,6 +36,8 @@ fn domain(id: DomainId) -> Payload {
         chunker: Chunker { min: 1 << 18, average: 1 << 20, max: 4 << 20 },
         codec: Codec::Zstd(1),
         generation: 0,
+        escrow: None,
+        is_removed: false,
         more: Default::default(),
         index: Default::default(),
     })
@@ -52,6 +54,7 @@ fn records() -> RecordSet {
             admins,
             orchestrators: Vec::new(),
             founds: true,
+            release_key: None,
             more: Default::default(),
         }),
     );
@@ -64,6 +67,10 @@ fn records() -> RecordSet {
         prefix: "p".into(),
         virtual_host: false,
         ca_certificates: Vec::new(),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
         credential: Default::default(),
     };

@@ -91,7 +91,7 @@ async fn check_cluster(context: &Context) {
     {
         let records = context.records.set().read();
         let storages: Vec<_> = records.storages().cloned().collect();
-        let domains: Vec<_> = records.domains().filter(|domain| !domain.is_removed()).cloned().collect();
+        let domains: Vec<_> = records.domains().filter(|domain| !domain.is_removed).cloned().collect();
         issues.check_configuration(&storages, &domains);
     }
     let now = context.env.clock.monotonic();

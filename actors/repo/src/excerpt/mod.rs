@@ -163,6 +163,12 @@ pub(crate) fn reduced_manifest(snapshot: &Snapshot, path: &Path, root: Entry) ->
         users: Default::default(),
         groups: Default::default(),
         problems: Vec::new(),
+        readings: None,
+        origin: None,
+        cloud_kept: None,
+        lease_granted_at: None,
+        excluded_files: Default::default(),
+        original: None,
         more: Default::default(),
         root,
     };

@@ -61,9 +61,7 @@ fn has_expected_metadata(original: &Snapshot, removal: &SnapshotRemoval, candida
     let mut expected = manifest_after_removal(original, removal);
     // The caller compares the trees, and the replacement was written under a lease of its own.
     expected.root = candidate.manifest.root.clone();
-    if let Some(granted) = candidate.manifest.lease_granted_at() {
-        expected.set_lease_granted_at(granted);
-    }
+    expected.lease_granted_at = candidate.manifest.lease_granted_at.or(expected.lease_granted_at);
 
     let commit = &candidate.commit;
     // A rewrite is committed as a complete import, so it holds no chunks of a partly read file.

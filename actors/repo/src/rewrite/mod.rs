@@ -136,6 +136,6 @@ fn manifest_after_removal(original: &Snapshot, removal: &SnapshotRemoval) -> Man
     stats.problems = stats.problems.saturating_sub(removed_problems as u64);
     removal.subtract_from(stats);
 
-    manifest.set_original(RewriteOriginal { id: original.id, is_foreign: original.is_foreign() });
+    manifest.original = Some(RewriteOriginal { id: original.id, is_foreign: original.is_foreign() });
     manifest
 }

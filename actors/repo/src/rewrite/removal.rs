@@ -183,7 +183,7 @@ impl RemovalFinder {
         let located = Box::pin(locate_paths(&view.trees, &snapshot.manifest.root, &self.typed_paths)).await?;
         let mut entries = Box::pin(self.pattern_expander.expand(&view.trees, snapshot)).await?;
         // In a snapshot that was never rewritten, an omitted name was left out by the backup itself.
-        let is_replacement = snapshot.manifest.original().is_some();
+        let is_replacement = snapshot.manifest.original.is_some();
         let mut removal = SnapshotRemoval {
             found: located.found,
             removed_before: if is_replacement { located.omitted } else { Vec::new() },

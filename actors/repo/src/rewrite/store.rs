@@ -180,7 +180,7 @@ fn commit_body(
 ) -> Result<CommitBody, RepoError> {
     let keys = &context.keys;
     let mut manifest = replacement.manifest.clone();
-    manifest.set_lease_granted_at(lease.granted);
+    manifest.lease_granted_at = Some(lease.granted);
     let (manifest, nodes) = ChunkEncryptor::new(keys.domain.codec)?.encrypt_manifest(keys, &lease.id, &manifest);
 
     let WrappedRing { key_certificate, ring, .. } = keys.wrapped_ring()?.clone();

@@ -56,7 +56,7 @@ impl Snapshot {
 
     /// Whether another program backed up its files. A rewritten backup is an import too, and has all that a backup records.
     pub fn is_foreign(&self) -> bool {
-        self.commit.original_time.is_some() && self.manifest.original().is_none_or(|original| original.is_foreign)
+        self.commit.original_time.is_some() && self.manifest.original.is_none_or(|original| original.is_foreign)
     }
 
     /// The problems of its backup that concern only the attributes of stored files.

@@ -128,7 +128,7 @@ async fn online_copies_explain_a_loss_only_right_after_the_upgrade() {
         for rules in [BackupRules { has_online_copies, ..BackupRules::default() }, BackupRules::default()] {
             let commit = backup(&mut world, &["/src"], rules).await.commit_facts.object;
             let snapshot = repo::load_snapshot(&world.context, commit).await.unwrap();
-            assert_eq!(snapshot.manifest.excluded_files().files, u64::from(expected), "{program}");
+            assert_eq!(snapshot.manifest.excluded_files.files, u64::from(expected), "{program}");
         }
     }
 }

@@ -192,6 +192,8 @@ pub fn domain(chunker: Chunker) -> Domain {
         chunker,
         codec: Codec::Zstd(1),
         generation: 0,
+        escrow: None,
+        is_removed: false,
         more: Default::default(),
         index: Default::default(),
     }

@@ -75,6 +75,10 @@ impl Remote {
             prefix: self.prefix.trim_end_matches('/').into(),
             virtual_host: false,
             ca_certificates: Vec::new(),
+            flags: 0,
+            locations: None,
+            capacity: None,
+            public: None,
             more: Default::default(),
             credential: Default::default(),
         };

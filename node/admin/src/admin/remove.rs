@@ -236,7 +236,7 @@ fn describe_record(record: &Record) -> String {
         Payload::Storage(storage) => {
             format!("storage {} at {}", text::escape_controls(&storage.name), text::escape_controls(&storage.endpoint))
         }
-        Payload::Token(terms) => match terms.recovery() {
+        Payload::Token(terms) => match terms.recovery {
             Some(recovery) => {
                 format!("recovery token {}, for client {}", text::escape_controls(&terms.name), recovery.client.short())
             }

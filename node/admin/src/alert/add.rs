@@ -135,12 +135,19 @@ pub async fn run(args: AlertAddArgs, output: CommandOutput) -> Result<(), CliErr
     let severity = Severity::ALL.into_iter().find(|severity| severity.name() == args.severity).unwrap_or_default();
     let matcher = Matcher { kinds: args.kinds, severity, tags: args.tags, only_named: args.only_named };
     let certificates = args.ca_file.as_deref().map(|path| read_certificates(path, &channel)).transpose()?;
-    let mut target = Target { name: args.name, channel: Some(channel), matcher, more: Default::default() };
+    let mut target = Target {
+        name: args.name,
+        channel: Some(channel),
+        matcher,
+        wants_weekly_report: false,
+        certificates: Vec::new(),
+        more: Default::default(),
+    };
     if let Some(certificates) = certificates {
-        target.set_certificates(&certificates);
+        target.certificates = certificates;
     }
     if args.weekly_report {
-        target.set_weekly_report();
+        target.wants_weekly_report = true;
     }
     OperatorSession::with(&args.home, async |session| save_target(session, &target).await).await?;
     output.result_with_advice(AlertTargetJson::new(&target), || {

@@ -45,7 +45,7 @@ impl AlertTargetJson {
             severity: severity.name(),
             tags,
             only_named,
-            weekly_report: target.wants_weekly_report(),
+            weekly_report: target.wants_weekly_report,
         }
     }
 }
@@ -97,7 +97,7 @@ fn filter_text(target: &Target) -> String {
     if matcher.only_named {
         parts.push("only if listed in `notify`".into());
     }
-    if target.wants_weekly_report() {
+    if target.wants_weekly_report {
         parts.push("and the weekly report".into());
     }
     parts.join(", ")

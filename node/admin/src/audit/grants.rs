@@ -65,8 +65,8 @@ pub(super) fn describe_keyset_change(before: &Keyset, keyset: &Keyset) -> Option
         let details = format!("the root key {} may appoint admins and set escrow keys", root.short());
         changes.push(AuditWording::new("root key replaced", details));
     }
-    if keyset.release_key() != before.release_key() {
-        changes.push(match keyset.release_key() {
+    if keyset.release_key != before.release_key {
+        changes.push(match keyset.release_key {
             Some(key) => AuditWording::new(
                 "release key trusted",
                 format!("programs that the key {} signs may run as root on machines that accept upgrades", key.short()),
@@ -94,18 +94,24 @@ pub(super) fn describe_keyset_change(before: &Keyset, keyset: &Keyset) -> Option
 
 /// States the rights of everyone in a keyset whose predecessor is not in the log, as the founding one never is.
 pub(super) fn describe_whole_keyset(keyset: &Keyset) -> Option<AuditWording> {
-    let empty = Keyset { admins: Vec::new(), orchestrators: Vec::new(), more: Default::default(), ..keyset.clone() };
+    let empty = Keyset {
+        admins: Vec::new(),
+        orchestrators: Vec::new(),
+        release_key: None,
+        more: Default::default(),
+        ..keyset.clone()
+    };
     Some(AuditWording { action: "admins and orchestrators set", ..describe_keyset_change(&empty, keyset)? })
 }
 
 /// Describes the change of a domain's escrow key or recovery key, or returns `None` if it is unchanged.
 pub(super) fn describe_escrow_change(before: Option<&Domain>, domain: &Domain) -> Option<AuditWording> {
-    if before.and_then(Domain::signed_escrow) == domain.signed_escrow() {
+    if before.and_then(|before| before.escrow.as_ref()) == domain.escrow.as_ref() {
         return None;
     }
-    let is_recovery_key = |domain: &Domain| domain.unverified_escrow().is_some_and(|terms| terms.binding().is_some());
+    let is_recovery_key = |domain: &Domain| domain.unverified_escrow().is_some_and(|terms| terms.binding.is_some());
     let whose = "the backups of the company's machines, and of personal ones that accept it";
-    let (action, effect) = match domain.signed_escrow() {
+    let (action, effect) = match domain.escrow {
         Some(_) if is_recovery_key(domain) => {
             ("recovery key set", format!("its holder may read {whose}, also from a disk and without an entry here"))
         }
@@ -184,12 +190,19 @@ mod tests {
     #[test]
     fn new_admin_and_release_key_are_named_with_their_rights() {
         let more = Default::default();
-        let before = Keyset { name: "firm".into(), admins: Vec::new(), orchestrators: Vec::new(), founds: false, more };
+        let before = Keyset {
+            name: "firm".into(),
+            admins: Vec::new(),
+            orchestrators: Vec::new(),
+            founds: false,
+            release_key: None,
+            more,
+        };
         assert!(describe_keyset_change(&before, &before).is_none());
 
         let mut keyset = before.clone();
         keyset.admins.push(Admin { name: "bob".into(), key: PublicKey([1; 32]), more: Default::default() });
-        keyset.set_release_key(Some(PublicKey([2; 32])));
+        keyset.release_key = Some(PublicKey([2; 32]));
         let AuditWording { action, details, .. } = describe_keyset_change(&before, &keyset).unwrap();
         assert_eq!(action, "release key trusted");
         assert!(details.contains("02020202 signs may run as root") && details.contains("; bob may set hooks"));

@@ -370,7 +370,7 @@ fn describe_record(record: &Record, is_first: bool) -> (&'static str, String) {
             describe_subject_only(&record.subject())
         }
         Payload::Token(terms) => {
-            let purpose = match terms.recovery() {
+            let purpose = match terms.recovery {
                 Some(recovery) if recovery.may_replace => format!("to replace the keys of {}", recovery.client.short()),
                 Some(recovery) => format!("to read the snapshots of {}", recovery.client.short()),
                 None => format!("for {}", human::counted(terms.uses.into(), "client")),

@@ -86,7 +86,7 @@ impl AuditHistory<'_> {
         let is_repeated = previous.as_ref() == Some(payload);
         match (payload, &previous) {
             (Payload::Storage(storage), Some(Payload::Storage(before))) => describe_storage_change(before, storage),
-            (Payload::Storage(storage), _) => storage.has_locations().then(|| describe_all_locations(storage)),
+            (Payload::Storage(storage), _) => storage.locations.is_some().then(|| describe_all_locations(storage)),
             (Payload::Domain(domain), Some(Payload::Domain(before))) => describe_escrow_change(Some(before), domain),
             (Payload::Domain(domain), _) => describe_escrow_change(None, domain),
             (Payload::Keyset(keyset), Some(Payload::Keyset(before))) => describe_keyset_change(before, keyset),
@@ -117,7 +117,7 @@ impl AuditHistory<'_> {
                 ))
             }
             (Payload::ReleasedHolds(released), _) => {
-                let part = if released.series().is_empty() { "" } else { "one series of " };
+                let part = if released.series.is_empty() { "" } else { "one series of " };
                 let client = self.client_label(&released.client);
                 let details = format!("retention may now delete the held snapshots of {part}{client}");
                 Some(AuditWording::new("holds released", details))
@@ -141,7 +141,7 @@ impl AuditHistory<'_> {
     }
 
     fn describe_recovery_token(&self, terms: &TokenTerms) -> Option<AuditWording> {
-        let recovery = terms.recovery()?;
+        let recovery = terms.recovery?;
         let right =
             if recovery.may_replace { "replace the keys and read the backups of" } else { "read the backups of" };
         let details = format!(
@@ -180,7 +180,7 @@ impl AuditHistory<'_> {
         let approval = since_last_replacement.find_map(|act| {
             let Act::Signed { subject: Subject::Token(token), name, .. } = act else { return None };
             let Payload::Token(terms) = self.verified_payload(act)? else { return None };
-            let recovery = terms.recovery()?;
+            let recovery = terms.recovery?;
             let may_replace = recovery.may_replace && recovery.client == *client;
             may_replace.then(|| format!("; {name} had allowed this with the recovery token {}", token.short()))
         });
@@ -275,8 +275,8 @@ fn describe_storage_change(before: &Storage, storage: &Storage) -> Option<AuditW
                 let details = format!("{} was at {}", location_label(&location), old.storage.url());
                 changes.push(AuditWording::new(if is_primary { "storage moved" } else { "copy moved" }, details));
             }
-            Some(old) if old.settings.renews_locks_since() != location.settings.renews_locks_since() => {
-                let is_on = location.settings.renews_locks_since().is_some();
+            Some(old) if old.settings.renews_locks_since != location.settings.renews_locks_since => {
+                let is_on = location.settings.renews_locks_since.is_some();
                 let action = if is_on { "lock renewal started" } else { "lock renewal stopped" };
                 changes.push(AuditWording::new(action, location_label(&location)));
             }
@@ -339,6 +339,10 @@ mod tests {
             virtual_host: false,
             ca_certificates: Vec::new(),
             credential: Hash([0; 32]),
+            flags: 0,
+            locations: None,
+            capacity: None,
+            public: None,
             more: Default::default(),
         }
     }
@@ -379,7 +383,12 @@ mod tests {
             Payload::EscrowExport(EscrowExport { client: Some(CLIENT), at: UnixMillis(at), more: Default::default() })
         };
         let through = LeaseId { incarnation: 1, index: 2 };
-        let release = Payload::ReleasedHolds(ReleasedHolds { client: CLIENT, through, more: Default::default() });
+        let release = Payload::ReleasedHolds(ReleasedHolds {
+            client: CLIENT,
+            through,
+            series: Default::default(),
+            more: Default::default(),
+        });
         assert_eq!(
             words(vec![export(1), export(1), export(2), release.clone(), release]),
             [

@@ -54,7 +54,7 @@ pub(super) async fn run(args: RotateRootArgs, output: CommandOutput) -> Result<(
 
 async fn rotate(session: &OperatorSession, args: &RotateRootArgs, output: CommandOutput) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
-    let release_key = session.operator.keyset().await?.1.release_key();
+    let release_key = session.operator.keyset().await?.1.release_key;
     let trust = session.operator.trust();
     let lagging_copies = retired::lagging_copies(&retired::copy_names(session).await?);
     let mut would = vec![

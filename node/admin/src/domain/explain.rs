@@ -81,7 +81,7 @@ pub(super) async fn run(args: DomainExplainArgs, output: CommandOutput) -> Resul
         trust: trust_name(domain.trust),
         generation: domain.generation,
         escrow: escrow.map(|key| key.to_string()),
-        is_recovery_key: terms.as_ref().is_some_and(|terms| terms.binding().is_some()),
+        is_recovery_key: terms.as_ref().is_some_and(|terms| terms.binding.is_some()),
         is_hybrid: terms.as_ref().is_some_and(|terms| terms.is_hybrid()),
         admins: keyset.admins.iter().map(|admin| admin.name.as_str()).collect(),
         ..DomainExplainReport::default()

@@ -55,7 +55,7 @@ async fn change_consent(client: &mut Client, args: &EscrowConsentArgs, output: C
         ));
     }
     let terms = client.escrow_terms().await?;
-    let is_recovery_key = terms.as_ref().is_some_and(|terms| terms.binding().is_some());
+    let is_recovery_key = terms.as_ref().is_some_and(|terms| terms.binding.is_some());
     let noun = custody::key_noun(is_recovery_key);
     let (escrow, would) = match (args.withdraw, terms.map(|terms| terms.key)) {
         (true, _) => (None, format!("stop encrypting this machine's keys for the {noun}")),

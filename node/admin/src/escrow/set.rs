@@ -101,7 +101,7 @@ impl EscrowKeyChange {
     fn new(session: &OperatorSession, args: &EscrowSetArgs, domain: &Domain) -> Result<Self, CliError> {
         let (recipient, binding_key) = wanted_key(session, args)?;
         let old = domain.verified_escrow(&session.operator.trust().newest_root());
-        let was_recovery_key = old.as_ref().is_some_and(|old| old.binding().is_some());
+        let was_recovery_key = old.as_ref().is_some_and(|old| old.binding.is_some());
         let was_hybrid = old.as_ref().is_some_and(|old| old.is_hybrid());
         Ok(Self { recipient, binding_key, old_key: old.map(|old| old.key), was_recovery_key, was_hybrid })
     }

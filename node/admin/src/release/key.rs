@@ -91,7 +91,7 @@ struct ReleaseTrustReport {
 pub async fn trust(args: &ReleaseTrustArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.change.home, async |session| {
         let replaced_key =
-            session.operator.keyset().await?.1.release_key().filter(|replaced_key| Some(*replaced_key) != args.key);
+            session.operator.keyset().await?.1.release_key.filter(|replaced_key| Some(*replaced_key) != args.key);
         let mut would = Vec::from_iter(
             replaced_key.map(|key| format!("stop clients from installing releases signed by {}", key.short())),
         );

@@ -87,7 +87,7 @@ fn upgrade_state(report: Option<&ClientReport>, wanted: Option<&Version>) -> (&'
 pub async fn run(args: &ReleaseStatusArgs, output: CommandOutput) -> Result<(), CliError> {
     let (key, policies, mut clients) = OperatorSession::with(&args.home, async |session| {
         let operator = &session.operator;
-        Ok((operator.keyset().await?.1.release_key(), operator.policies().await?.1, operator.clients().await?))
+        Ok((operator.keyset().await?.1.release_key, operator.policies().await?.1, operator.clients().await?))
     })
     .await?;
     clients.retain(|client| !client.is_permanently_revoked());

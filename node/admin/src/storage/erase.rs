@@ -96,8 +96,10 @@ fn is_copy_erased(has_local_trash: bool, kept_packs: &Result<u64, CliError>) -> 
 /// Withdraws the waiver, and advances the copy's mark to `mark` unless it is later already.
 fn settings_after_erasure(settings: LocationSettings, mark: Option<UnixMillis>) -> LocationSettings {
     match mark {
-        Some(mark) if settings.erased_through() < Some(mark) => settings.with_waiver(None).with_erased_through(mark),
-        _ => settings.with_waiver(None),
+        Some(mark) if settings.erased_through < Some(mark) => {
+            LocationSettings { erased_through: Some(mark), ..LocationSettings { waived_until: None, ..settings } }
+        }
+        _ => LocationSettings { waived_until: None, ..settings },
     }
 }
 
@@ -108,7 +110,7 @@ fn remainder_in_copy(
     purged_at: UnixMillis,
     attempt: Result<Option<UnerasedLocation>, UnerasedLocation>,
 ) -> Option<UnerasedLocation> {
-    let was_erased = settings.erased_through() >= Some(purged_at);
+    let was_erased = settings.erased_through >= Some(purged_at);
     match attempt {
         Ok(remainder) => remainder,
         Err(_) if was_erased => None,
@@ -170,7 +172,7 @@ impl<'a> StorageEraser<'a> {
         let pruned = self.prune_until_done(measured, trash_unneeded, client).await;
         // The waivers are withdrawn even if the prune has failed.
         for copy in skipped {
-            change_settings(self.session, copy, |settings| settings.with_waiver(None)).await?;
+            change_settings(self.session, copy, |settings| LocationSettings { waived_until: None, ..settings }).await?;
         }
         let state = pruned?;
 
@@ -346,10 +348,13 @@ mod tests {
     #[test]
     fn the_waiver_always_ends_and_the_mark_never_goes_back() {
         let later = NOW.plus_secs(1);
-        let waived = LocationSettings::removable().with_erased_through(NOW).with_waiver(Some(later));
+        let waived = LocationSettings {
+            waived_until: Some(later),
+            ..LocationSettings { erased_through: Some(NOW), ..LocationSettings::removable() }
+        };
         for (mark, expected) in [(None, NOW), (Some(UnixMillis(1)), NOW), (Some(later), later)] {
             let settings = settings_after_erasure(waived.clone(), mark);
-            assert_eq!(settings.erased_through(), Some(expected));
+            assert_eq!(settings.erased_through, Some(expected));
             assert!(!settings.has_waiver(NOW), "{mark:?}");
         }
     }
@@ -358,7 +363,7 @@ mod tests {
     fn an_absent_copy_is_reported_unless_it_was_erased_after_the_purge() {
         let remainder = || UnerasedLocation::new(&storage("usb").primary(), "It is away.");
         let unmarked = LocationSettings::removable();
-        let marked = unmarked.clone().with_erased_through(NOW);
+        let marked = LocationSettings { erased_through: Some(NOW), ..unmarked.clone() };
 
         assert!(remainder_in_copy(&unmarked, NOW, Err(remainder())).is_some());
         assert!(remainder_in_copy(&marked, NOW.plus_secs(1), Err(remainder())).is_some());

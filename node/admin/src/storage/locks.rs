@@ -58,7 +58,7 @@ pub fn describe_renewal(name: &str, trial: &LockTrial) -> Vec<String> {
 
 /// The state of a location's locks in a list, if it renews them.
 pub fn status_text(location: &LocationStatus, now: UnixMillis) -> Option<String> {
-    location.settings.renews_locks_since()?;
+    location.settings.renews_locks_since?;
     let Some(status) = location.state.locks else { return Some("not checked yet".into()) };
     Some(match locked_until(&status, now) {
         Some(until) => format!("until {}", human::time(until)),

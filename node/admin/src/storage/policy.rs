@@ -92,7 +92,7 @@ async fn find_with_lock_days(
         Ok(storage) => storage.primary(),
         Err(error) => name.and_then(|name| super::copy::find_location(&all_storages, name)).ok_or(error)?.1,
     };
-    if location.settings.renews_locks_since().is_none() {
+    if location.settings.renews_locks_since.is_none() {
         return Ok((location.storage, None));
     }
     let locks = super::locks::fetch_status(session, location.storage.repository, Some(location.slot)).await?;

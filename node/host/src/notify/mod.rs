@@ -42,10 +42,10 @@ impl Notifier for ChannelNotifier {
                 let server = mail::MailServer::new(server, login.as_ref())?;
                 let now = self.clock.now();
                 let whole = mail::compose(from, to, notice, ReportExtent::Whole, now)?;
-                match server.send(target.certificates(), &whole, now).await {
+                match server.send(target.certificates.clone(), &whole, now).await {
                     Err(SendError::Refused(_)) if notice.report.is_some() => {
                         let summary = mail::compose(from, to, notice, ReportExtent::Summary, now)?;
-                        server.send(target.certificates(), &summary, now).await
+                        server.send(target.certificates.clone(), &summary, now).await
                     }
                     sent => sent,
                 }
@@ -53,11 +53,12 @@ impl Notifier for ChannelNotifier {
             Channel::Webhook { url, headers, template } => {
                 // A custom template can fail for some alerts only.
                 let request = services::request(url, headers, template, notice).map_err(SendError::Refused)?;
-                webhook::send(request, &notice.id, target.certificates(), services::refusal_advice(template)).await
+                webhook::send(request, &notice.id, target.certificates.clone(), services::refusal_advice(template))
+                    .await
             }
             Channel::Heartbeat { url, .. } => {
                 let request = WebhookRequest { url: url.clone(), headers: Vec::new(), body: None };
-                webhook::send(request, &notice.id, target.certificates(), "check the address").await
+                webhook::send(request, &notice.id, target.certificates.clone(), "check the address").await
             }
             Channel::Command(name) => {
                 let text = message::text(notice);

@@ -87,10 +87,16 @@ pub(super) async fn answer_smtp(stream: impl AsyncRead + AsyncWrite + Unpin, ref
 }
 
 async fn send(channel: Channel, trusted: Option<&[u8]>, notice: &Notice) -> Result<(), SendError> {
-    let mut target =
-        Target { name: "ops".into(), channel: Some(channel), matcher: Matcher::default(), more: Default::default() };
+    let mut target = Target {
+        name: "ops".into(),
+        channel: Some(channel),
+        matcher: Matcher::default(),
+        wants_weekly_report: false,
+        certificates: Vec::new(),
+        more: Default::default(),
+    };
     if let Some(trusted) = trusted {
-        target.set_certificates(&[trusted.to_vec()]);
+        target.certificates = vec![trusted.to_vec()];
     }
     ChannelNotifier { clock: Arc::new(SystemClock::new()), hooks: HookRunner::default() }.send(&target, notice).await
 }

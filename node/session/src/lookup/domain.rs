@@ -59,7 +59,7 @@ impl OperatorSession {
 pub async fn domains(session: &OperatorSession) -> Result<Vec<Domain>, CliError> {
     let records = session.operator.records(Vec::new()).await?;
     let domain = |record: &Record| match record.payload() {
-        Payload::Domain(domain) if !domain.is_removed() => Some(domain.clone()),
+        Payload::Domain(domain) if !domain.is_removed => Some(domain.clone()),
         _ => None,
     };
     Ok(records.iter().filter_map(domain).collect())

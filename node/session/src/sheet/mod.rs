@@ -175,7 +175,7 @@ fn location_parts(rebuild: &str, storage: &Storage, location: &Location) -> [She
     let is_primary = location.slot == storage.primary().slot;
     let role = if is_primary { "the primary" } else { "a copy" };
     let about = format!("{:?} is {role} of the storage {:?}", location.storage.name, storage.name);
-    if let Some(address) = location.settings.remote() {
+    if let Some(address) = &location.settings.remote {
         return [
             SheetPart::Paragraph(format!("{about}.\n{}", recovery::remote_requirements(&address))),
             SheetPart::Verbatim(format!("  {rebuild} --dir NEW_DISK{OPTION_BREAK}--from {}", shell_word(&address))),
@@ -207,7 +207,7 @@ fn location_lines(storages: &[Storage]) -> String {
     for storage in storages {
         for location in storage.locations() {
             let Storage { endpoint, bucket, prefix, .. } = &location.storage;
-            let address = location.settings.remote().unwrap_or_else(|| format!("{endpoint}/{bucket}/{prefix}"));
+            let address = location.settings.remote.clone().unwrap_or_else(|| format!("{endpoint}/{bucket}/{prefix}"));
             lines.push(format!("{} {}\n", storage.repository, escape_controls(&address)));
         }
     }

@@ -153,7 +153,7 @@ impl NewStorage {
     fn inherit(&mut self, existing: &Storage) {
         self.storage.name.clone_from(&existing.name);
         self.storage.repository = existing.repository;
-        self.storage.set_capacity(existing.capacity());
+        self.storage.capacity = existing.capacity;
         self.storage
             .set_flag(StorageFlag::Archive, self.allow_archive.unwrap_or(existing.has_flag(StorageFlag::Archive)));
     }
@@ -163,7 +163,7 @@ impl NewStorage {
         if self.storage.repository.0 == [0; 16] {
             self.storage.repository = RepositoryId(env.rng.array());
         }
-        self.storage.set_capacity(None);
+        self.storage.capacity = None;
         self.storage.set_flag(StorageFlag::Archive, self.allow_archive.unwrap_or(false));
     }
 

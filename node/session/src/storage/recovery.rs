@@ -74,7 +74,7 @@ pub fn restore_from_copies(storage: &Storage) -> String {
     const RESTORE: &str = "nuthatch restore latest DIRECTORY --kit-file -";
     let section = |copy: &Location| {
         let name = escape_controls(&copy.storage.name);
-        if let Some(address) = copy.settings.remote() {
+        if let Some(address) = &copy.settings.remote {
             format!(
                 "\nIf the storage is lost, use the copy \"{name}\".\n{}\n\n  {RESTORE}{OPTION_BREAK}--from-storage {}\n",
                 remote_requirements(&address),

@@ -235,13 +235,13 @@ async fn accept_escrow(
     let consent = EscrowConsent { escrow, ..client.profile().consent };
     client.save_consent(consent).await?;
     custody::deposit(client, output).await;
-    let is_recovery_key = terms.is_some_and(|terms| terms.binding().is_some());
+    let is_recovery_key = terms.is_some_and(|terms| terms.binding.is_some());
     Ok(EnrollOutcome { is_new: true, ignored: Vec::new(), escrow, is_recovery_key })
 }
 
 fn ask_consent(terms: &Escrow, person: &mut TerminalPrompter) -> bool {
     let key = terms.key;
-    if terms.binding().is_some() {
+    if terms.binding.is_some() {
         let question = format!(
             "The server has a recovery key:\n  {key}\n\
              Whoever has its words can get this machine's files back if it is lost. With a backup disk, they can also \
@@ -274,7 +274,7 @@ async fn confirm_enrollment(
             let _ = client.link().call(wire::Acknowledge { token: own_token }).await;
             custody::deposit(client, output).await;
             let escrow = consent.effective_key(terms.as_ref().map(|terms| terms.key));
-            (escrow, terms.is_some_and(|terms| terms.binding().is_some()))
+            (escrow, terms.is_some_and(|terms| terms.binding.is_some()))
         }
         Err(failure) if failure.code == Code::Retry => {
             output.note(&format!("Note: The cluster could not confirm the enrollment or the escrow key: {failure}"));

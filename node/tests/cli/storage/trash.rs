@@ -43,6 +43,10 @@ pub fn open_store(fleet: &Fleet, endpoint: &str, bucket: &str) -> Arc<dyn Object
         virtual_host: false,
         ca_certificates: Vec::new(),
         credential: Default::default(),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
     };
     let [access, secret] = ["access", "secret"].map(|name| fs::read_to_string(fleet.path(name)).unwrap());

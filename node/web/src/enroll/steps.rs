@@ -48,7 +48,7 @@ pub(crate) async fn load_enrolled(data_dir: &Path) -> Result<Option<EnrolledMach
         session.client.link().limit_retry_budget(kit::ORCHESTRATOR_TIMEOUT);
         // Without an answer, the page shows the kit, which is never wrong to keep.
         if let Ok(Some(terms)) = session.client.escrow_terms().await {
-            has_recovery_key = terms.binding().is_some() && consent.effective_key(Some(terms.key)).is_some();
+            has_recovery_key = terms.binding.is_some() && consent.effective_key(Some(terms.key)).is_some();
         }
     }
     let name = session.client.enrollment().name.clone();

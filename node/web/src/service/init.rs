@@ -243,7 +243,7 @@ impl NewWebService {
         let expires = session.env().clock.now().plus_secs(ROLE_SECS);
         let needs_sudo = self.directory == Path::new(SYSTEM_DIRECTORY);
         let page = ServedPage { url: self.settings.url.to_string(), needs_sudo };
-        let person = Person { key, name, role, expires, more: Default::default() }.with_page(&page);
+        let person = Person { key, name, role, expires, page: Some(page), more: Default::default() };
         session.operator.submit(vec![Payload::Person(person.clone())]).await?;
         Ok(person)
     }
@@ -322,6 +322,7 @@ mod tests {
             name: name.into(),
             role: Some(Role::Viewer),
             expires: UnixMillis(0),
+            page: None,
             more: Default::default(),
         };
         let people = [person(1, "ada"), person(2, "web"), person(3, "web-03")];

@@ -31,7 +31,20 @@ fn settings() -> LocationSettings {
     let bandwidth = Some(1);
     let read_every_secs = Some(4);
     let more = Default::default();
-    LocationSettings { bandwidth, delay_secs: 2, max_age_secs: 3, read_every_secs, is_removable: true, more }
+    LocationSettings {
+        bandwidth,
+        delay_secs: 2,
+        max_age_secs: 3,
+        read_every_secs,
+        is_removable: true,
+        waived_until: None,
+        remote: None,
+        write_cache: None,
+        erased_through: None,
+        renews_locks_since: None,
+        refilled_at: None,
+        more,
+    }
 }
 
 fn location(slot: u8, name: &str) -> Location {
@@ -45,6 +58,10 @@ fn location(slot: u8, name: &str) -> Location {
         virtual_host: false,
         ca_certificates: Vec::new(),
         credential: Hash([slot; 32]),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
     };
     Location { slot, storage, settings: settings(), since: UnixMillis(5) }

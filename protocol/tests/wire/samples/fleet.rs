@@ -88,6 +88,8 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
                 name: "ops".into(),
                 channel: Some(Channel::Command("page".into())),
                 matcher,
+                wants_weekly_report: false,
+                certificates: Vec::new(),
                 more: more(),
             }),
         ),
@@ -98,6 +100,7 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
                 name: "ada".into(),
                 role: Some(Role::Owner(CLIENT)),
                 expires,
+                page: None,
                 more: more(),
             }),
         ),
@@ -109,6 +112,9 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
                 task: Task::BackUp,
                 given,
                 expires,
+                source: None,
+                job: None,
+                run: None,
                 more: more(),
             }),
         ),
@@ -184,8 +190,8 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     let release = Release { version: "1.2.0".into(), files, more: Default::default() };
     let failed = FailedUpgrade { version: "1.2.0".into(), cause: Cause::ROLLED_BACK };
     let (admins, orchestrators, more) = Default::default();
-    let mut keyset = Keyset { name: "k".into(), admins, orchestrators, founds: false, more };
-    keyset.set_release_key(Some(PublicKey([3; 32])));
+    let mut keyset = Keyset { name: "k".into(), admins, orchestrators, founds: false, release_key: None, more };
+    keyset.release_key = Some(PublicKey([3; 32]));
     vec![
         ("release", release.sign(&Signer::from_seed(&[4; 32]))),
         ("keyset with a release key", codec::encode(&keyset)),

@@ -38,11 +38,21 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     let to = Selector::Client(CLIENT);
     let given = UnixMillis(1);
     let expires = UnixMillis(2);
-    let order = Order { id, to, task: Task::Restore, given, expires, more: Default::default() };
+    let order = Order {
+        id,
+        to,
+        task: Task::Restore,
+        given,
+        expires,
+        source: None,
+        job: None,
+        run: None,
+        more: Default::default(),
+    };
     let source = RestoreSource { snapshot: "latest".into(), path: Blob(b"/a".to_vec()) };
     vec![
         ("extensions of an imported snapshot", codec::encode(&snapshot().with_imported(Some(UnixMillis(7))).more)),
-        ("order to restore", codec::encode(&order.with_restore_source(&source))),
+        ("order to restore", codec::encode(&Order { source: Some(source.clone()), ..order })),
         (
             "report with restore orders",
             codec::encode(&ClientReport { understands_restore_orders: true, ..ClientReport::default() }),

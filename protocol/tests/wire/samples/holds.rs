@@ -10,7 +10,7 @@ const CLIENT: ClientId = ClientId([0x31; 16]);
 
 pub fn payloads() -> Vec<(&'static str, Payload)> {
     let through = LeaseId { incarnation: 1, index: 2 };
-    let all = ReleasedHolds { client: CLIENT, through, more: Default::default() };
+    let all = ReleasedHolds { client: CLIENT, through, series: Default::default(), more: Default::default() };
     let one = all.clone().with_release(Some(SeriesId([0x33; 16])), LeaseId { incarnation: 1, index: 3 });
     vec![("ReleasedHolds", Payload::ReleasedHolds(all)), ("ReleasedHolds of a series", Payload::ReleasedHolds(one))]
 }

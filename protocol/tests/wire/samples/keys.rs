@@ -138,7 +138,16 @@ pub fn calls() -> Vec<(Request, Reply)> {
 pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     let mut followed = keyset();
     followed.append_next_root(cluster(), &root(), admin().public()).unwrap();
-    let word = Escrow { cluster: cluster(), domain: DOMAIN, key: escrow_key(), more: Default::default() }.sign(&root());
+    let word = Escrow {
+        cluster: cluster(),
+        domain: DOMAIN,
+        key: escrow_key(),
+        binding: None,
+        hybrid: None,
+        set_at: Default::default(),
+        more: Default::default(),
+    }
+    .sign(&root());
     let act = Act::Succeeded { client: CLIENT, name: "laptop-7".into(), new_kit: true };
     let part = KeyPart { key: escrow_key(), needed: 2, share: vec![0xa6; 33] };
     let mut token = super::token();

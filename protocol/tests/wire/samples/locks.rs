@@ -16,11 +16,11 @@ pub fn calls() -> Vec<(Request, Reply)> {
 
 /// Extensions of other types.
 pub fn others() -> Vec<(&'static str, Vec<u8>)> {
-    let settings = LocationSettings::default().with_lock_renewal(Some(UnixMillis(5)));
+    let settings = LocationSettings { renews_locks_since: Some(UnixMillis(5)), ..LocationSettings::default() };
     let locks = Some(LockStatus { period_days: 30, until: Some(UnixMillis(7)) });
     let state = LocationState { locks, ..LocationState::default() };
     vec![
-        ("renewal of locks", codec::encode(&settings.more)),
+        ("renewal of locks", codec::encode(&settings.extensions())),
         ("locks of a location", codec::encode(&state.extensions())),
     ]
 }

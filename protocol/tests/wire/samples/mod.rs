@@ -99,9 +99,11 @@ pub fn keyset() -> Keyset {
             sealing: EncryptionKey([0x12; 32]),
             voter: 0x1234_5678_9abc_def0,
             address: "192.0.2.1:7400".into(),
+            public: None,
             more: Default::default(),
         }],
         founds: true,
+        release_key: None,
         more: Default::default(),
     }
 }
@@ -115,6 +117,7 @@ pub fn terms() -> TokenTerms {
         domain: DOMAIN,
         tags: vec!["laptop".into()],
         welcome: token().encrypt_welcome(&RELEASE, &DOMAIN, &welcome()),
+        recovery: None,
         more: Default::default(),
     }
 }
@@ -130,6 +133,8 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
         codec: Codec::Zstd(-1),
         generation: 1,
         index: Hash([0x25; 32]),
+        escrow: None,
+        is_removed: false,
         more: Default::default(),
     };
     let storage = Storage {
@@ -142,6 +147,10 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
         virtual_host: true,
         ca_certificates: vec![vec![0x30, 0x03], vec![0x30]],
         credential: Hash([0x26; 32]),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
     };
     let secret = SharedSecret {
@@ -163,6 +172,7 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
                 node: NodeId([0x51; 16]),
                 named: Some("one.example.org:7300".into()),
                 seen: Some("192.0.2.9:7300".into()),
+                earlier: None,
                 more: Default::default(),
             }),
         ),

@@ -35,7 +35,7 @@ fn terms() -> TokenTerms {
     let recovery = RecoveryTerms { client: CLIENT, certificate: 2, may_replace: true, revoked: Revoked::Keys };
     let welcome = token().encrypt_welcome(&recovery, &DOMAIN, &welcome()).unwrap();
     let mut terms = TokenTerms { welcome, ..super::terms() };
-    terms.set_recovery(&recovery);
+    terms.recovery = Some(recovery);
     terms
 }
 

@@ -32,8 +32,20 @@ fn dispositions() -> Signed {
     let action = DispositionAction::ForgetNow;
     let snapshots = vec![SNAPSHOT];
     let more = Default::default();
-    DispositionStatement { cluster: cluster(), incarnation: 1, client: CLIENT, number: 2, action, snapshots, more }
-        .sign(&admin())
+    DispositionStatement {
+        cluster: cluster(),
+        incarnation: 1,
+        client: CLIENT,
+        number: 2,
+        action,
+        snapshots,
+        successors: None,
+        gives_up_all_at: None,
+        undoes_purges: false,
+        gives_up_job: None,
+        more,
+    }
+    .sign(&admin())
 }
 
 fn order() -> Signed {

@@ -43,11 +43,20 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     let report = ClientReport { runs: vec![record()], running_orders: vec![id], ..Default::default() };
     let health = wire::Health { backup_rate: Some(6), restoring: Some(restore()), ..Default::default() };
     let given = UnixMillis(1);
-    let order =
-        Order { id, to: Selector::Cluster, task: Task::Diagnose, given, expires: given, more: Default::default() };
+    let order = Order {
+        id,
+        to: Selector::Cluster,
+        task: Task::Diagnose,
+        given,
+        expires: given,
+        source: None,
+        job: None,
+        run: None,
+        more: Default::default(),
+    };
     vec![
         ("runs and running orders in a report", codec::encode(&report.extensions())),
         ("rate and restore in health", codec::encode(&health.extensions())),
-        ("run in an order to diagnose", codec::encode(&order.with_run(&record().key).more)),
+        ("run in an order to diagnose", codec::encode(&Order { run: Some(record().key), ..order }.extensions())),
     ]
 }

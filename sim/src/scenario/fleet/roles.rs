@@ -79,6 +79,8 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
         name: "ops".into(),
         channel: Some(Channel::Command("tell".into())),
         matcher,
+        wants_weekly_report: false,
+        certificates: Vec::new(),
         more: Default::default(),
     };
     me.retry(|| operator.submit(vec![Payload::Target(target.clone())])).await?;

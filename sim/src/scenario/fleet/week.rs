@@ -77,6 +77,8 @@ async fn rule(me: Player<Script>) -> anyhow::Result<()> {
         name: "ops".into(),
         channel: Some(Channel::Command("tell".into())),
         matcher,
+        wants_weekly_report: false,
+        certificates: Vec::new(),
         more: Default::default(),
     };
     founded.operator.submit(vec![Payload::Target(target)]).await?;

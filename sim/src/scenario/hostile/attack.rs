@@ -37,6 +37,7 @@ pub async fn as_owner(env: &Env, peer: &PeerConnection) -> anyhow::Result<bool> 
         sealing: welcome.card.sealing,
         voter: welcome.card.voter,
         address: peer.address().into(),
+        public: None,
         more: Default::default(),
     };
     let keyset = Keyset {
@@ -44,6 +45,7 @@ pub async fn as_owner(env: &Env, peer: &PeerConnection) -> anyhow::Result<bool> 
         admins: vec![Admin::new("thief", root.public())],
         orchestrators: vec![node],
         founds: true,
+        release_key: None,
         more: Default::default(),
     };
     let cluster = ClusterId::of_root(&root.public());

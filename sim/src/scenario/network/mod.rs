@@ -102,6 +102,10 @@ fn storage() -> Storage {
         prefix: "nuts".to_owned(),
         virtual_host: false,
         ca_certificates: Vec::new(),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
         credential: Default::default(),
     }

@@ -187,6 +187,7 @@ impl Side {
             domain: DomainId([7; 16]),
             tags: Vec::new(),
             welcome: vec![salt as u8; 300],
+            recovery: None,
             more: Default::default(),
         };
         records.push(self.sign(admin, u64::from(salt), Payload::Token(terms)));
@@ -205,6 +206,8 @@ impl Side {
                 chunker: Chunker { min: 2, average: 4, max: 8 },
                 codec: Codec::Raw,
                 generation: 0,
+                escrow: None,
+                is_removed: false,
                 more: Default::default(),
                 index: Default::default(),
             };

@@ -54,6 +54,10 @@ pub fn storage(repository: RepositoryId) -> Storage {
         prefix: "hoard".into(),
         virtual_host: false,
         ca_certificates: Vec::new(),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
         credential: Default::default(),
     }

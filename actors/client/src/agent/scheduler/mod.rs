@@ -336,7 +336,7 @@ impl AgentScheduler {
     async fn execute_order(&self, plan: &SchedulePlan, order: &Order) -> Duration {
         tracing::info!(order = order.id.short(), "executing an order");
         let result = match order.task {
-            Task::BackUp => self.back_up_now(plan, order.job()).await,
+            Task::BackUp => self.back_up_now(plan, order.job.clone()).await,
             Task::Verify(percent) => self.perform(AgentWork::Check(CheckKind::Verify(percent)), false).await,
             Task::TestRestore => self.perform(AgentWork::Check(CheckKind::Restore), false).await,
             Task::Restore => self.perform(AgentWork::Restore(order), false).await,

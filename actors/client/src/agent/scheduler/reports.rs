@@ -144,7 +144,7 @@ impl AgentScheduler {
             {
                 tracing::warn!(%failure, "cannot end a user's pause");
             }
-            let details = (order.task == Task::Diagnose).then(|| match order.run() {
+            let details = (order.task == Task::Diagnose).then(|| match order.run {
                 Some(run) => self.describe_run(&run),
                 None => self.diagnose(&log),
             });

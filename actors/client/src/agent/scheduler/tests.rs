@@ -69,7 +69,7 @@ async fn order_that_does_no_work_fails_or_stays_open() {
     let changes =
         ["sources=", "schedule@cron=manual", "sources@disk=/disk", "wait_for@disk=/disk", "sources@photos=/photos"];
     let (scheduler, plan) = scheduler(&machine, &changes);
-    let back_up = |number, job| order(number, Task::BackUp).with_job(&job_name(job));
+    let back_up = |number, job| Order { job: Some(job_name(job).clone()), ..order(number, Task::BackUp) };
     for (order, answer) in [
         (back_up(1, "typo"), Some(Cause::NO_SUCH_JOB)),
         (back_up(2, "cron"), Some(Cause::NO_SUCH_JOB)),

@@ -238,7 +238,7 @@ impl RewritePlanner {
         for batch in imports.chunks(MANIFESTS_AT_ONCE) {
             for (record, snapshot_read) in batch.iter().zip(read_manifests(context, batch).await) {
                 if let Some(original) =
-                    unless_unreadable(snapshot_read)?.and_then(|snapshot| snapshot.manifest.original())
+                    unless_unreadable(snapshot_read)?.and_then(|snapshot| snapshot.manifest.original)
                 {
                     self.replacements.entry(original.id).or_default().push(record.clone());
                 }
@@ -339,7 +339,7 @@ impl RewritePlanner {
     /// backup once its original is forgotten.
     fn note_newest_backup(&mut self, (record, snapshot): (&SnapshotRecord, &Snapshot), removal: &SnapshotRemoval) {
         let has_listed_original =
-            snapshot.manifest.original().is_some_and(|original| self.listed_ids.contains(&original.id));
+            snapshot.manifest.original.is_some_and(|original| self.listed_ids.contains(&original.id));
         if !snapshot.commit.complete || snapshot.is_foreign() || has_listed_original {
             return;
         }

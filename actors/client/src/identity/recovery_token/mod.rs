@@ -105,7 +105,7 @@ impl TokenClient {
         }
         link.learn_records(&configuration.records)?;
 
-        let recovery = terms.recovery().filter(|recovery| recovery.client == found.status.enrollment.client);
+        let recovery = terms.recovery.filter(|recovery| recovery.client == found.status.enrollment.client);
         let recovery = recovery.ok_or_else(|| Failure::corrupt("the orchestrator sent the terms of another token"))?;
         let trust = link.trust();
         Ok(Self {

@@ -87,9 +87,10 @@ fn found(tenures: Vec<Tenure>) -> TokenClient {
         domain: OURS,
         tags: Vec::new(),
         welcome: token.encrypt_welcome(&recovery, &OURS, &secrets(FIRST, 2)).unwrap(),
+        recovery: None,
         more: Default::default(),
     };
-    terms.set_recovery(&recovery);
+    terms.recovery = Some(recovery);
     let enrollment = Enrollment {
         client: CLIENT,
         keys: last.keys,
@@ -157,7 +158,7 @@ fn a_ring_that_an_orchestrator_has_forged_is_never_used() {
 fn altered_terms_do_not_open_the_welcome() {
     let mut client = found(vec![tenure(1, FIRST, &[(1, 20)])]);
     client.recovery_terms.certificate = 2;
-    client.token_terms.set_recovery(&client.recovery_terms);
+    client.token_terms.recovery = Some(client.recovery_terms);
     assert_refused(client.decrypt_rings(&opener()), "forged");
 }
 

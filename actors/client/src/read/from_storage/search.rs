@@ -280,7 +280,7 @@ impl<'a> CommitSearch<'a> {
                 Ok(snapshot) => {
                     self.dates
                         .cluster_times
-                        .extend(snapshot.manifest.lease_granted_at().map(|granted| (snapshot.id, granted)));
+                        .extend(snapshot.manifest.lease_granted_at.map(|granted| (snapshot.id, granted)));
                     records.push(record_of_snapshot(snapshot));
                 }
                 Err(error)
@@ -411,6 +411,8 @@ fn domain_for_reading(enrollment: &Enrollment, repository: RepositoryId, generat
         chunker: Chunker::default(),
         codec: Codec::default(),
         generation,
+        escrow: None,
+        is_removed: false,
         more: Default::default(),
         index: Default::default(),
     }

@@ -70,6 +70,9 @@ impl Leader {
             task,
             given: time(now),
             expires: time(now + DAY),
+            source: None,
+            job: None,
+            run: None,
             more: Default::default(),
         };
         let order = testing::record(author, 0, Payload::Order(order)).signed().clone();
@@ -78,6 +81,7 @@ impl Leader {
             name: "helpdesk".into(),
             role: Some(Role::Operator),
             expires: time(99 * DAY),
+            page: None,
             more: Default::default(),
         };
         let person = Some(testing::record(ADMINS[0], 1, Payload::Person(person)).signed().clone());

@@ -101,7 +101,7 @@ impl Ledger {
 
     /// The number of times that a token was used. A recovery token is spent once its client has new keys.
     pub fn token_use_count(&self, terms: &TokenTerms) -> u32 {
-        let Some(recovery) = terms.recovery() else { return self.redemption_count(&terms.token) };
+        let Some(recovery) = terms.recovery else { return self.redemption_count(&terms.token) };
         let enrollment = self.enrollment(&recovery.client);
         enrollment.is_some_and(|enrollment| enrollment.certificate_number != recovery.certificate).into()
     }
@@ -111,7 +111,7 @@ impl Ledger {
         let Payload::Token(terms) = record.payload() else {
             return Err(Failure::invalid("this record does not contain a token's terms"));
         };
-        let recovery = terms.recovery().ok_or_else(|| {
+        let recovery = terms.recovery.ok_or_else(|| {
             Failure::denied(format!("this token only enrolls machines: ask an admin to run {}", Cure::RecoveryToken))
         })?;
         Ok(RecoveryApproval { author: *record.author(), terms: terms.clone(), recovery })

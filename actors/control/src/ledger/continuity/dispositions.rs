@@ -86,7 +86,7 @@ impl Ledger {
             for snapshot in &statement.snapshots {
                 actions.by_snapshot.entry(*snapshot).or_default().push(statement.action);
             }
-            if statement.undoes_purges() {
+            if statement.undoes_purges {
                 actions.unpurged.extend(&statement.snapshots);
             }
             for (original, replacement) in statement.replacements() {
@@ -110,8 +110,8 @@ impl Ledger {
         let Payload::Person(person) = record.payload() else { return false };
 
         let is_owner = person.key == signed.author && person.role == Some(Role::Owner(statement.client));
-        let needs_admin = statement.has_replacements()
-            || statement.undoes_purges()
+        let needs_admin = statement.successors.is_some()
+            || statement.undoes_purges
             || matches!(statement.action, DispositionAction::ForgetNow | DispositionAction::Unpin);
         is_owner && !needs_admin && self.may_have_been_admin(earlier, record.author())
     }

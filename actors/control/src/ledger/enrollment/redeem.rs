@@ -228,7 +228,7 @@ impl Ledger {
         if terms.token != *token {
             return Err(Failure::invalid("these are the terms of another token"));
         }
-        if terms.recovery().is_some() {
+        if terms.recovery.is_some() {
             return Err(Failure::denied(format!(
                 "a recovery token cannot enroll a machine: use it with {}",
                 Cure::Recover

@@ -269,7 +269,7 @@ impl ClientState {
     /// names them, and only a pin wins over that in a rebuild.
     fn pins_of_relisted_snapshots(&self) -> Vec<Item> {
         let statements = self.statements.values().filter_map(|(signed, _)| DispositionStatement::verify(signed).ok());
-        let undoing = statements.filter(DispositionStatement::undoes_purges);
+        let undoing = statements.filter(|statement| statement.undoes_purges);
         let relisted: BTreeSet<SnapshotId> = undoing.flat_map(|statement| statement.snapshots).collect();
 
         let client = self.enrollment.client;

@@ -190,10 +190,10 @@ impl Ledger {
         if needs_admin && !is_admin {
             return Err(Failure::denied("only an admin may remove a pin or skip the grace period"));
         }
-        if statement.has_replacements() {
+        if statement.successors.is_some() {
             self.check_may_replace(action, is_admin)?;
         }
-        let undoes_purges = statement.undoes_purges();
+        let undoes_purges = statement.undoes_purges;
         if undoes_purges {
             self.check_may_undo_purges(action, is_admin)?;
         }

@@ -60,6 +60,7 @@ fn owner_orders_are_limited_in_target_and_number() {
         name: "ada".into(),
         role: Some(Role::Owner(client(0))),
         expires: UnixMillis(99),
+        page: None,
         more: Default::default(),
     };
     let mut order = |by, word_of: u8, id: u8, to: u8| {
@@ -70,7 +71,17 @@ fn owner_orders_are_limited_in_target_and_number() {
         let order = record(
             by,
             0,
-            Payload::Order(Order { id, to, task: Task::BackUp, given, expires, more: Default::default() }),
+            Payload::Order(Order {
+                id,
+                to,
+                task: Task::BackUp,
+                given,
+                expires,
+                source: None,
+                job: None,
+                run: None,
+                more: Default::default(),
+            }),
         );
         let person = Some(record(word_of, 0, Payload::Person(owner.clone())).signed().clone());
         decide(&mut ledger, Command::AddOrder { order: order.signed().clone(), person }).is_ok()
@@ -97,11 +108,21 @@ fn restore_order(to: Selector) -> Command {
     let given = UnixMillis(1);
     let expires = UnixMillis(50);
     let source = RestoreSource { snapshot: "latest".into(), path: Blob(vec![b'a'; RESTORE_PATH_BYTES_MAX]) };
-    let order = Order { id, to, task: Task::Restore, given, expires, more: Default::default() };
-    let order = record(80, 0, Payload::Order(order.with_restore_source(&source))).signed().clone();
+    let order = Order {
+        id,
+        to,
+        task: Task::Restore,
+        given,
+        expires,
+        source: None,
+        job: None,
+        run: None,
+        more: Default::default(),
+    };
+    let order = record(80, 0, Payload::Order(Order { source: Some(source.clone()), ..order })).signed().clone();
     let name = "helpdesk".into();
     let role = Some(Role::Operator);
-    let person = Person { key: key(80), name, role, expires: UnixMillis(99), more: Default::default() };
+    let person = Person { key: key(80), name, role, expires: UnixMillis(99), page: None, more: Default::default() };
     Command::AddOrder { order, person: Some(record(ADMINS[0], 0, Payload::Person(person)).signed().clone()) }
 }
 

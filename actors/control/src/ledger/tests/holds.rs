@@ -117,7 +117,12 @@ impl Machine {
 
     pub fn release(&mut self) {
         let newest = &self.ledger.newest_complete_backup(&client(0)).unwrap().commit;
-        let released = ReleasedHolds { client: client(0), through: newest.lease, more: Default::default() };
+        let released = ReleasedHolds {
+            client: client(0),
+            through: newest.lease,
+            series: Default::default(),
+            more: Default::default(),
+        };
         self.records.insert(record(ADMINS[0], newest.sequence, Payload::ReleasedHolds(released)));
     }
 

@@ -33,7 +33,7 @@ fn by_kit() -> Command {
 /// An admission by a token that was created for a client in this state. The reader's key is `READER + number`.
 fn by_token(number: u8, whose: u8, revoked: Revoked) -> Command {
     let mut terms = terms(number, 1, TOKEN_EXPIRES);
-    terms.set_recovery(&RecoveryTerms { client: client(whose), certificate: 1, may_replace: false, revoked });
+    terms.recovery = Some(RecoveryTerms { client: client(whose), certificate: 1, may_replace: false, revoked });
     let admission = codec::encode(&admission(1, key(READER + number)));
     let admission = Signed::new(&token_signer(number), sign::ADMISSION, admission);
     Command::AdmitReader { admission, terms: Some(terms_record(ADMINS[0], 1, terms)) }

@@ -60,7 +60,7 @@ fn copy_from_before_a_rebuild_is_called_unchecked_also_when_it_is_late() {
     };
     let rebuilt = again(&lost().export_items().collect::<Vec<_>>());
     let disk = LocationSettings::removable();
-    let remote = disk.clone().with_remote(Some("sftp://box/backups".into()));
+    let remote = LocationSettings { remote: Some("sftp://box/backups".into()), ..disk.clone() };
     let bucket = LocationSettings::default();
 
     for (settings, step) in [(&disk, "--dir DIR --adopt"), (&remote, "backups --adopt"), (&bucket, "copy run usb")] {

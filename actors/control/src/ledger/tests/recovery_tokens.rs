@@ -23,7 +23,7 @@ fn recovery() -> RecoveryTerms {
 
 fn terms_with(recovery: &RecoveryTerms) -> TokenTerms {
     let mut terms = terms(TOKEN, 1, EXPIRES);
-    terms.set_recovery(recovery);
+    terms.recovery = Some(*recovery);
     terms
 }
 

@@ -43,6 +43,10 @@ impl Machine {
             number: self.ledger.statement_count(&client(0)) + 1,
             action,
             snapshots: snapshots.to_vec(),
+            successors: None,
+            gives_up_all_at: None,
+            undoes_purges: false,
+            gives_up_job: None,
             more: Default::default(),
         }
     }
@@ -55,6 +59,7 @@ impl Machine {
             name: "ada".into(),
             role,
             expires: UnixMillis(u64::MAX),
+            page: None,
             more: Default::default(),
         };
         let person = Some(record(ADMINS[0], 1, Payload::Person(owner)).signed().clone());
@@ -329,7 +334,7 @@ fn an_original_is_not_purged_while_a_copy_has_it_and_lacks_its_replacement() {
         assert_eq!(due(&machine), [0; 0]);
 
         let mut waived = Machine { ledger: machine.ledger.clone(), ..Machine::new() };
-        let settings = LocationSettings::removable().with_waiver(Some(UnixMillis(u64::MAX)));
+        let settings = LocationSettings { waived_until: Some(UnixMillis(u64::MAX)), ..LocationSettings::removable() };
         waived.records.insert(record(ADMINS[0], 1, Payload::Storage(with_copy(settings))));
         assert_eq!(due(&waived), [1, 2]);
 
@@ -381,7 +386,7 @@ fn after_a_takeover_old_snapshots_are_guarded_until_a_backup_or_an_admin_gives_u
         machine.mark(DispositionAction::ForgetNow, &[machine.listed()[0].id]);
         assert_eq!(inherited(&machine), Some(vec![1]), "giving up the lost snapshot gives up no other");
         let mut statement = machine.statement(DispositionAction::Forget, &[]);
-        statement.set_gives_up_all(machine.ledger.cluster_time());
+        statement.gives_up_all_at = Some(machine.ledger.cluster_time());
         machine.sign(OWNER, &statement).unwrap();
         assert_eq!(inherited(&machine), Some(vec![1]));
         statement.number += 1;

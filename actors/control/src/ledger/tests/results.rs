@@ -25,8 +25,17 @@ fn with_order(level: u8) -> Ledger {
     raise_to(&mut ledger, level);
     let given = UnixMillis(1);
     let expires = UnixMillis(50);
-    let order =
-        Order { id: ORDER, to: Selector::Cluster, task: Task::TestRestore, given, expires, more: Default::default() };
+    let order = Order {
+        id: ORDER,
+        to: Selector::Cluster,
+        task: Task::TestRestore,
+        given,
+        expires,
+        source: None,
+        job: None,
+        run: None,
+        more: Default::default(),
+    };
     let order = record(ADMINS[0], 0, Payload::Order(order)).signed().clone();
     decide(&mut ledger, Command::AddOrder { order, person: None }).unwrap();
     ledger
@@ -72,7 +81,17 @@ fn replacement_is_sent_only_pauses_and_unanswered_orders() {
     let expires = UnixMillis(50);
     for (id, task) in [(2, Task::BackUp), (3, Task::Pause(expires)), (4, Task::Resume), (5, Task::BackUp)] {
         let id = OrderId([id; 16]);
-        let order = Order { id, to: Selector::Cluster, task, given, expires, more: Default::default() };
+        let order = Order {
+            id,
+            to: Selector::Cluster,
+            task,
+            given,
+            expires,
+            source: None,
+            job: None,
+            run: None,
+            more: Default::default(),
+        };
         let order = record(ADMINS[0], 0, Payload::Order(order)).signed().clone();
         decide(&mut ledger, Command::AddOrder { order, person: None }).unwrap();
     }

@@ -54,14 +54,26 @@ fn statement(ledger: &Ledger, author: u8, action: DispositionAction, snapshots: 
     let cluster = cluster();
     let number = ledger.statement_count(&client) + 1;
     let more = Default::default();
-    DispositionStatement { cluster, incarnation: INCARNATION, client, number, action, snapshots, more }
-        .sign(&signer(author))
+    DispositionStatement {
+        cluster,
+        incarnation: INCARNATION,
+        client,
+        number,
+        action,
+        snapshots,
+        successors: None,
+        gives_up_all_at: None,
+        undoes_purges: false,
+        gives_up_job: None,
+        more,
+    }
+    .sign(&signer(author))
 }
 
 fn person(role: Role) -> Option<SignedRecord> {
     let name = "owner".into();
     let expires = UnixMillis(u64::MAX);
-    let person = Person { key: key(OWNER), name, role: Some(role), expires, more: Default::default() };
+    let person = Person { key: key(OWNER), name, role: Some(role), expires, page: None, more: Default::default() };
     Some(record(ADMIN, 1, Payload::Person(person)).signed().clone())
 }
 

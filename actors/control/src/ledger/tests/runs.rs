@@ -132,7 +132,17 @@ fn runs_and_pauses_are_kept_only_from_version_10() {
             let id = OrderId([id; 16]);
             let given = UnixMillis(1);
             let expires = UnixMillis(50);
-            let order = Order { id, to: Selector::Cluster, task, given, expires, more: Default::default() };
+            let order = Order {
+                id,
+                to: Selector::Cluster,
+                task,
+                given,
+                expires,
+                source: None,
+                job: None,
+                run: None,
+                more: Default::default(),
+            };
             let order = record(ADMINS[0], 0, Payload::Order(order)).signed().clone();
             decide(&mut ledger, Command::AddOrder { order, person: None }).unwrap();
         }

@@ -41,6 +41,8 @@ fn domain() -> Payload {
         codec: Codec::Raw,
         generation: 0,
         index: Default::default(),
+        escrow: None,
+        is_removed: false,
         more: Default::default(),
     })
 }

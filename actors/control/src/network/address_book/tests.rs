@@ -23,8 +23,14 @@ fn book() -> AddressBook {
 /// The book of a new process that was shown this address record of the first orchestrator.
 fn book_with_announcement([named, seen, earlier]: [&str; 3]) -> AddressBook {
     let node = roster()[0].id();
-    let mut said = NodeAddress { node, named: Some(named.into()), seen: Some(seen.into()), more: Default::default() };
-    said.set_earlier(Some(earlier));
+    let mut said = NodeAddress {
+        node,
+        named: Some(named.into()),
+        seen: Some(seen.into()),
+        earlier: None,
+        more: Default::default(),
+    };
+    said.earlier = Some(earlier).map(Into::into);
     let mut records = RecordSet::new(cluster(), key(ROOT));
     records.insert(keyset(1));
     records.insert(record(ORCHESTRATORS[0], 1, Payload::Address(said)));
@@ -91,7 +97,7 @@ fn an_address_passes_to_the_orchestrator_that_proves_its_key_there() {
 fn the_keyset_replaces_a_public_address_unless_it_is_in_use() {
     let known = entries(["wss://old:443,a:1", "", ""]);
     let mut roster = roster();
-    roster[0].set_public_address(TunnelUrl::parse("wss://new:443").as_ref());
+    roster[0].public = TunnelUrl::parse("wss://new:443").as_ref().map(ToString::to_string);
     let mut book = AddressBook::default();
     book.set_roster(&roster);
     book.record_handshake(&roster[0].key, "wss://new:443");

@@ -65,7 +65,7 @@ pub fn join<'a>(addresses: impl IntoIterator<Item = &'a str>) -> String {
 
 /// The valid addresses in an orchestrator's address record.
 pub fn announced(last_record: &NodeAddress) -> Vec<String> {
-    let all = [last_record.named.clone(), last_record.seen.clone(), last_record.earlier()];
+    let all = [last_record.named.clone(), last_record.seen.clone(), last_record.earlier.clone()];
     all.into_iter().flatten().filter(|address| is_address(address)).collect()
 }
 
@@ -122,9 +122,9 @@ pub fn next_announcement(
     named: Option<&str>,
     learned: Option<OwnAddress<'_>>,
 ) -> Option<NodeAddress> {
-    let empty = NodeAddress { node: own.id(), named: None, seen: None, more: Extensions::default() };
+    let empty = NodeAddress { node: own.id(), named: None, seen: None, earlier: None, more: Extensions::default() };
     let last_record = last_record.unwrap_or(&empty);
-    let last_earlier = last_record.earlier();
+    let last_earlier = last_record.earlier.clone();
     let (seen, earlier) = match learned {
         None => (last_record.seen.as_deref(), last_earlier.as_deref()),
         Some(OwnAddress::Proved(address)) => (Some(address), None),
@@ -139,6 +139,6 @@ pub fn next_announcement(
     let seen = seen.filter(|address| !is_in_keyset(address) && Some(*address) != named);
     let earlier = earlier.filter(|address| Some(*address) != named && Some(*address) != seen);
     let mut new_record = NodeAddress { named: named.map(Into::into), seen: seen.map(Into::into), ..empty.clone() };
-    new_record.set_earlier(earlier);
+    new_record.earlier = earlier.map(Into::into);
     (new_record != *last_record).then_some(new_record)
 }

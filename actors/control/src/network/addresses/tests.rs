@@ -14,7 +14,13 @@ fn roster() -> Vec<Orchestrator> {
 }
 
 fn said(node: &Orchestrator, named: Option<&str>, seen: Option<&str>) -> NodeAddress {
-    NodeAddress { node: node.id(), named: named.map(Into::into), seen: seen.map(Into::into), more: Default::default() }
+    NodeAddress {
+        node: node.id(),
+        named: named.map(Into::into),
+        seen: seen.map(Into::into),
+        earlier: None,
+        more: Default::default(),
+    }
 }
 
 #[test]

@@ -36,6 +36,8 @@ fn domain_named(id: u8, name: &str) -> Payload {
         codec: Codec::Raw,
         generation: 0,
         index: Hash::default(),
+        escrow: None,
+        is_removed: false,
         more: Extensions::default(),
     })
 }
@@ -55,6 +57,10 @@ fn storage(author: u8, id: u8, name: &str) -> Record {
         virtual_host: false,
         ca_certificates: Vec::new(),
         credential: Hash::default(),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Extensions::default(),
     });
     record(author, 1, payload)

@@ -469,11 +469,15 @@ impl WriterState {
             users,
             groups,
             problems: problems.for_manifest(),
+            readings: None,
+            origin: None,
+            cloud_kept: None,
+            lease_granted_at: Some(run.lease.granted),
+            excluded_files,
+            original: None,
             more: run.rules.manifest_extensions(),
             root,
         };
-        manifest.set_lease_granted_at(run.lease.granted);
-        manifest.set_excluded_files(excluded_files);
         manifest.set_readings(&readings);
         if import.is_none() {
             manifest.set_origin(self.context.files.system(), not_stored);

@@ -180,6 +180,12 @@ impl SnapshotWriter<'_> {
             users: Vec::new(),
             groups: Vec::new(),
             problems: Vec::new(),
+            readings: None,
+            origin: None,
+            cloud_kept: None,
+            lease_granted_at: None,
+            excluded_files: Default::default(),
+            original: None,
             more: Default::default(),
             root,
         };

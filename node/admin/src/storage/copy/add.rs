@@ -289,8 +289,8 @@ impl NewCopy {
         }
         let (credential, created_key) = keys.prepare(&mut copy, &options, output).await?;
         // An adopted copy keeps its settings, unless it was on a remote.
-        let kept_settings = earlier.map(|earlier| earlier.settings).filter(|settings| settings.remote().is_none());
-        let settings = kept_settings.unwrap_or_default().with_write_cache(false);
+        let kept_settings = earlier.map(|earlier| earlier.settings).filter(|settings| settings.remote.is_none());
+        let settings = LocationSettings { write_cache: None, ..kept_settings.unwrap_or_default() };
         let added = Box::pin(self.test_and_submit(session, &storage, (copy, credential), settings, output)).await;
         if self.adopt { created_key.keep(added, output) } else { created_key.delete_on_failure(added, output).await }
     }
@@ -367,7 +367,7 @@ impl NewCopy {
         if location.storage.endpoint == storage.endpoint {
             risks.push("The copy is on the same server as the primary, so one failure can take both.".into());
         }
-        if location.settings.remote().is_some() {
+        if location.settings.remote.is_some() {
             risks.push(format!(
                 "Ransomware on this machine could delete the copy at once. {}",
                 super::list::REMOTE_DELETION_NOTE
@@ -384,7 +384,7 @@ impl NewCopy {
             if self.adopt { "Updated" } else { "Added" },
             self.name,
             storage.name,
-            location.settings.remote().unwrap_or_else(|| location.storage.url()),
+            location.settings.remote.clone().unwrap_or_else(|| location.storage.url()),
             command!("nuthatch storage copy run {}", self.name).as_written().line()
         );
         Ok(AddedCopy { location, findings, summary, risks })

@@ -127,11 +127,11 @@ fn settings_for(disk: &CopyDisk, earlier: Option<Location>) -> Result<LocationSe
     if let Some(remote) = &disk.remote {
         // Unlike a disk, a remote is always there, and reading all of it may cost money.
         let as_bucket = LocationSettings { is_removable: true, ..LocationSettings::default() };
-        let settings = earlier.filter(|settings| settings.remote().is_some()).unwrap_or(as_bucket);
-        return Ok(settings.with_remote(Some(remote.address.to_string())));
+        let settings = earlier.filter(|settings| settings.remote.is_some()).unwrap_or(as_bucket);
+        return Ok(LocationSettings { remote: Some(remote.address.to_string()), ..settings });
     }
     let has_write_cache = remote_fs::has_write_cache(&disk.directory);
     let has_write_cache = has_write_cache.map_err(|error| CliError::file("write to", &disk.directory, &error))?;
     let settings = earlier.filter(LocationSettings::is_disk).unwrap_or_else(LocationSettings::removable);
-    Ok(settings.with_write_cache(has_write_cache))
+    Ok(LocationSettings { write_cache: has_write_cache.then_some(true), ..settings })
 }

@@ -82,7 +82,7 @@ impl CopyDisk {
     pub(super) fn require_adoptable(&self, earlier: Option<&Location>) -> Result<(), CliError> {
         let (Some(earlier), Some(remote)) = (earlier, &self.remote) else { return Ok(()) };
         let address = remote.address.to_string();
-        let current = earlier.settings.remote().unwrap_or_else(|| earlier.storage.url());
+        let current = earlier.settings.remote.clone().unwrap_or_else(|| earlier.storage.url());
         if address == current || !self.has_no_copy() {
             return Ok(());
         }

@@ -216,7 +216,9 @@ impl CopyCleanup<'_> {
 
         // The waiver is withdrawn even if the sweeps fail.
         let state = self.sweep_until_complete(DeletionDelay::Waived).await;
-        let withdrawn = change_settings(self.session, self.copy, |settings| settings.with_waiver(None)).await;
+        let withdrawn =
+            change_settings(self.session, self.copy, |settings| LocationSettings { waived_until: None, ..settings })
+                .await;
         let state = state?;
         withdrawn?;
         Ok(state)

@@ -192,7 +192,7 @@ fn location_section(storage: &StorageCopies, location: &LocationStatus, now: Uni
 fn section_rows(location: &LocationStatus, is_primary: bool, now: UnixMillis) -> Vec<(&'static str, String)> {
     let state = &location.state;
     let mut rows = vec![("Location", location.url.clone())];
-    if let Some(address) = location.settings.remote() {
+    if let Some(address) = &location.settings.remote {
         rows.push(("Remote", address));
     }
     if !is_primary {
@@ -270,7 +270,7 @@ pub(super) fn omission_text(state: &LocationState) -> String {
 /// The protection of a location against deletion. A remote has none, whatever the leader reports: the leader tests only
 /// the storage's own interface, and cannot see the login of the remote behind it.
 fn delete_protection(state: &LocationState, settings: &LocationSettings) -> Option<DeleteProtection> {
-    if settings.remote().is_some() {
+    if settings.remote.is_some() {
         Some(DeleteProtection::Immediate(REMOTE_DELETION_NOTE.into()))
     } else {
         state.protection.clone()

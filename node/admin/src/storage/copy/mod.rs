@@ -120,13 +120,13 @@ pub(super) async fn change_settings(
 /// Lets a copy give up at once what the primary has pruned. The caller withdraws the waiver.
 pub(super) async fn waive_delay(session: &OperatorSession, copy: &Location) -> Result<(), CliError> {
     let until = session.env().clock.now().plus_secs(WAIVER_SECS);
-    change_settings(session, copy, |settings| settings.with_waiver(Some(until))).await
+    change_settings(session, copy, |settings| LocationSettings { waived_until: Some(until), ..settings }).await
 }
 
 /// The advice for a disk or a remote whose server has been replaced.
 pub(crate) fn adoption_note(copy: &Location) -> String {
     let name = &copy.storage.name;
-    if let Some(address) = copy.settings.remote() {
+    if let Some(address) = &copy.settings.remote {
         return format!(
             "The copy {name:?} gets no backups until the new server has a login for it. Run {} there, and revoke the \
              lost server's login.",

@@ -186,7 +186,7 @@ fn warn_of_drawbacks(name: &str, copy: &Location, output: CommandOutput) {
     if copy.settings.has_write_cache() {
         output.note(&format!("Warning: {}", super::write_cache_warning(name)));
     }
-    if copy.settings.remote().is_some() {
+    if copy.settings.remote.is_some() {
         output.note("Warning: This is a remote. All backups pass through the server that mounts it, and need its storage to run.");
     } else if copy.settings.is_removable {
         output.note("Warning: This is a disk. Backups work only while it is mounted and its storage is running.");

@@ -56,7 +56,7 @@ pub async fn run(args: CopyRemoveArgs, output: CommandOutput) -> Result<(), CliE
         }
         let mut would = vec![
             format!("stop updating the copy {name:?}"),
-            format!("leave all objects at {}", copy.settings.remote().unwrap_or_else(|| url.clone())),
+            format!("leave all objects at {}", copy.settings.remote.clone().unwrap_or_else(|| url.clone())),
         ];
         if storage.copies().len() == 1 {
             would.push(format!("leave the storage {:?} without a copy", storage.name));
@@ -89,7 +89,7 @@ pub async fn run(args: CopyRemoveArgs, output: CommandOutput) -> Result<(), CliE
                 service.uninstall(output).await;
             }
             output.result(report, || {
-                if let Some(address) = copy.settings.remote() {
+                if let Some(address) = &copy.settings.remote {
                     format!("Removed the copy {name:?}. Its objects stay at {address}.")
                 } else if copy.settings.is_removable {
                     format!("Removed the copy {name:?}. Its objects stay on the disk.")

@@ -157,7 +157,7 @@ fn advise_adoption(error: CliError, copy: &Location) -> CliError {
     if error.code != ErrorCode::Retry {
         return error;
     }
-    if let Some(address) = copy.settings.remote() {
+    if let Some(address) = &copy.settings.remote {
         return error.hint(format!(
             "This machine has no login for that remote, so run this command on the one that has. If this machine has \
              replaced it, run {}.",

@@ -139,9 +139,9 @@ impl CopySettingsJson {
             max_age_seconds: settings.max_age_secs,
             read_every_seconds: settings.read_every_secs,
             removable: settings.is_removable,
-            remote: settings.remote(),
+            remote: settings.remote.clone(),
             write_cache: settings.has_write_cache(),
-            renew_locks: settings.renews_locks_since().is_some(),
+            renew_locks: settings.renews_locks_since.is_some(),
         }
     }
 }
@@ -149,7 +149,7 @@ impl CopySettingsJson {
 /// A location's settings in one line, named as their options are.
 pub fn settings_text(settings: &LocationSettings, is_primary: bool) -> String {
     let duration = |secs: u64| units::duration_text(Duration::from_secs(secs));
-    let locks = if settings.renews_locks_since().is_some() { ", renew-locks" } else { "" };
+    let locks = if settings.renews_locks_since.is_some() { ", renew-locks" } else { "" };
     let read = format!("read-every {}{locks}", settings.read_every_secs.map_or("off".into(), duration));
     if is_primary {
         return read;
@@ -182,14 +182,15 @@ pub async fn run(args: CopySetArgs, output: CommandOutput) -> Result<(), CliErro
         if is_primary && for_copies != CopySettingsArgs::default() {
             return Err(CliError::invalid(format!("{:?} is the primary, so only --read-every applies", args.name)));
         }
-        let renewed_since = location.settings.renews_locks_since();
+        let renewed_since = location.settings.renews_locks_since;
         let mut settings = args.settings.apply(location.settings);
         let mut trial = None;
         if args.renew_locks {
             trial = Some(session.operator.test_locks(storage.repository, location.slot).await?);
-            settings = settings.with_lock_renewal(renewed_since.or(Some(session.env().clock.now())));
+            settings =
+                LocationSettings { renews_locks_since: renewed_since.or(Some(session.env().clock.now())), ..settings };
         } else if args.no_renew_locks {
-            settings = settings.with_lock_renewal(None);
+            settings.renews_locks_since = None;
         }
         let report = CopySetReport {
             name: args.name.clone(),

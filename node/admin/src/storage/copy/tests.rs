@@ -169,7 +169,7 @@ fn a_copy_moves_only_to_a_remote_that_holds_it() {
         let login = put_login(directory.path(), "box");
         let target = CopyDisk { remote: Some(login), ..disk(directory.path().join("mount"), contents) };
         let earlier_address = earlier_address.map(|text| RemoteAddress::parse(text).unwrap().to_string());
-        let settings = LocationSettings::removable().with_remote(earlier_address);
+        let settings = LocationSettings { remote: earlier_address, ..LocationSettings::removable() };
         let earlier = Location { slot: 1, storage: storage("box"), settings, since: NOW };
 
         assert_eq!(target.require_adoptable(Some(&earlier)).is_ok(), is_accepted, "{earlier:?}");

@@ -136,6 +136,10 @@ impl BucketAddress {
             virtual_host: self.virtual_host,
             ca_certificates: Vec::new(),
             credential: Default::default(),
+            flags: 0,
+            locations: None,
+            capacity: None,
+            public: None,
             more: Default::default(),
         }
     }

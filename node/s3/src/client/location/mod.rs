@@ -229,6 +229,10 @@ mod tests {
             prefix: prefix.into(),
             virtual_host,
             ca_certificates: Vec::new(),
+            flags: 0,
+            locations: None,
+            capacity: None,
+            public: None,
             more: Default::default(),
             credential: Default::default(),
         }

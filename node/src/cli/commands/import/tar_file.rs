@@ -178,7 +178,7 @@ async fn require_not_rewritten(client: &mut Client, import: &OpenedImport) -> Re
             Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => continue,
             shown => shown?,
         };
-        if snapshot.manifest.original().is_some() && is_same_archive(&snapshot, import) {
+        if snapshot.manifest.original.is_some() && is_same_archive(&snapshot, import) {
             return Err(CliError::invalid(format!(
                 "snapshot {} is this archive without some erased files, which another import would bring back",
                 snapshot.id.short()

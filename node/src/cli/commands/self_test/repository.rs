@@ -165,6 +165,8 @@ fn random_keys(rng: &dyn Rng) -> Result<RepoKeys, RepoError> {
         chunker: Chunker::default(),
         codec: Codec::Zstd(1),
         generation: 0,
+        escrow: None,
+        is_removed: false,
         more: Default::default(),
         index: Default::default(),
     };

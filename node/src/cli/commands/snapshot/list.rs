@@ -269,8 +269,8 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
             let mut paths = paths_text(manifest);
             paths += &labels_text(&[
                 (!record.commit.complete, "partial"),
-                (record.original_time().is_some() && manifest.original().is_none(), "imported"),
-                (manifest.original().is_some(), "rewritten"),
+                (record.original_time().is_some() && manifest.original.is_none(), "imported"),
+                (manifest.original.is_some(), "rewritten"),
                 (record.is_pinned(), "pinned"),
                 (!listed.is_committed, "interrupted"),
                 (actors_client::failed_dumps(&manifest.description).is_some(), "dump failed"),

@@ -36,7 +36,7 @@ pub fn of_manifest(manifest: &Manifest, is_import: bool) -> Vec<Reading> {
         method: Reading::LIVE.into(),
         reason: String::new(),
     };
-    match manifest.readings() {
+    match manifest.readings.clone() {
         Some(readings) => readings,
         None if is_import => Vec::new(),
         None => manifest.paths.iter().map(live).collect(),

@@ -140,7 +140,7 @@ fn origin_facts(record: &SnapshotRecord, snapshot: &Snapshot) -> Vec<LabelledFac
 
 fn time_text(record: &SnapshotRecord, snapshot: &Snapshot) -> String {
     let manifest = &snapshot.manifest;
-    if manifest.original().is_some() {
+    if manifest.original.is_some() {
         format!("{}, rewritten at {}", human::time(record.taken_at()), human::time(record.at))
     } else if record.original_time().is_some() {
         format!("{}, imported at {}", human::time(record.taken_at()), human::time(record.at))
@@ -166,7 +166,7 @@ fn content_facts(snapshot: &Snapshot) -> Vec<LabelledFact> {
 fn history_facts(snapshot: &Snapshot) -> Vec<LabelledFact> {
     let previous = snapshot.commit.previous.map_or_else(|| "none".into(), |previous| previous.short());
     let mut facts = vec![("Previous", previous), ("Written by", snapshot.manifest.program.clone())];
-    if let Some(original) = snapshot.manifest.original() {
+    if let Some(original) = snapshot.manifest.original {
         facts.push(("Replaces", original.id.short()));
     }
     facts

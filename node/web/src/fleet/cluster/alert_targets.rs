@@ -178,9 +178,16 @@ async fn add_target(
             .hint("Choose another name, or first remove that target on the Alerts page."));
     }
     let matcher = Matcher { severity: Severity::Warning, ..Matcher::default() };
-    let mut target = Target { name: name.clone(), channel: Some(channel), matcher, more: Default::default() };
+    let mut target = Target {
+        name: name.clone(),
+        channel: Some(channel),
+        matcher,
+        wants_weekly_report: false,
+        certificates: Vec::new(),
+        more: Default::default(),
+    };
     if form.weekly_report.is_some() {
-        target.set_weekly_report();
+        target.wants_weekly_report = true;
     }
 
     let (sender, receiver) = oneshot::channel();

@@ -164,6 +164,10 @@ fn no_button_prunes_for_good_or_during_a_recovery() {
         virtual_host: false,
         ca_certificates: Vec::new(),
         credential: Default::default(),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
     };
     record.set_flag(StorageFlag::Archive, true);

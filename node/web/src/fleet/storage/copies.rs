@@ -96,7 +96,7 @@ impl CopyRow {
         let origin = if is_disk {
             "Disk".into()
         } else {
-            safe_text(&copy.settings.remote().unwrap_or_else(|| copy.url.clone()))
+            safe_text(&copy.settings.remote.clone().unwrap_or_else(|| copy.url.clone()))
         };
         let placeholder = if copies::is_incomplete(state) { "Incomplete" } else { "Unknown" };
         Self {

@@ -15,6 +15,10 @@ fn storage() -> Storage {
         prefix: "nuts".into(),
         virtual_host: false,
         ca_certificates: Vec::new(),
+        flags: 0,
+        locations: None,
+        capacity: None,
+        public: None,
         more: Default::default(),
         credential: Default::default(),
     }

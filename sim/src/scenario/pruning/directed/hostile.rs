@@ -175,6 +175,10 @@ fn forget_without_an_admin(director: &mut Director<'_>, member: Member, id: Snap
         number: seen.statements + 1,
         action: DispositionAction::ForgetNow,
         snapshots: vec![id],
+        successors: None,
+        gives_up_all_at: None,
+        undoes_purges: false,
+        gives_up_job: None,
         more: Default::default(),
     };
     let outcome = forge(director, Forgery::Statement(statement))?;
@@ -242,7 +246,14 @@ fn prune_without_a_delay(director: &mut Director<'_>) -> anyhow::Result<()> {
 fn delete_packs(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
     let matcher = Matcher { kinds: vec!["audit".into()], ..Matcher::default() };
     let channel = Some(Channel::Command("tell".into()));
-    let target = Payload::Target(Target { name: "ops".into(), channel, matcher, more: Default::default() });
+    let target = Payload::Target(Target {
+        name: "ops".into(),
+        channel,
+        matcher,
+        wants_weekly_report: false,
+        certificates: Vec::new(),
+        more: Default::default(),
+    });
     director.admin("alert target add", move |it| async move {
         Ok(it.me.decide(|| it.operator.submit(vec![target.clone()])).await?)
     })?;

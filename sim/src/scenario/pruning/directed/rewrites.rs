@@ -308,7 +308,7 @@ async fn restore_versions(
             match outcome.and_then(|outcome| Ok((outcome.problems, shown?))) {
                 Ok((problems, shown)) => {
                     ensure!(problems.count == 0, "I15: {problems:?}");
-                    break shown.manifest.original().map_or(snapshot.id, |original| original.id);
+                    break shown.manifest.original.map_or(snapshot.id, |original| original.id);
                 }
                 Err(error) if error.may_retry() => me.pause().await,
                 Err(error) => return Err(error.into()),

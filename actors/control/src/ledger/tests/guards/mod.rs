@@ -56,7 +56,14 @@ struct Site {
 /// A record that makes `OWNER` the owner of the first client.
 fn owner() -> Person {
     let role = Some(Role::Owner(client(0)));
-    Person { key: key(OWNER), name: "ada".into(), role, expires: UnixMillis(u64::MAX), more: Default::default() }
+    Person {
+        key: key(OWNER),
+        name: "ada".into(),
+        role,
+        expires: UnixMillis(u64::MAX),
+        page: None,
+        more: Default::default(),
+    }
 }
 
 fn person_record(author: u8, person: Person) -> SignedRecord {
@@ -184,6 +191,10 @@ impl Site {
             number: self.ledger.statement_count(&client(0)) + 1,
             action,
             snapshots: sequences.iter().map(|sequence| self.snapshot(*sequence).id).collect(),
+            successors: None,
+            gives_up_all_at: None,
+            undoes_purges: false,
+            gives_up_job: None,
             more: Default::default(),
         }
     }

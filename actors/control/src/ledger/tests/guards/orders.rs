@@ -18,7 +18,17 @@ impl Site {
     fn new_order(&self, id: u8, task: Task) -> Order {
         let given = UnixMillis(self.now().0 + 1);
         let expires = UnixMillis(given.0 + DAY);
-        Order { id: OrderId([id; 16]), to: Selector::Cluster, task, given, expires, more: Default::default() }
+        Order {
+            id: OrderId([id; 16]),
+            to: Selector::Cluster,
+            task,
+            given,
+            expires,
+            source: None,
+            job: None,
+            run: None,
+            more: Default::default(),
+        }
     }
 
     fn add_order(&mut self, order: Order) -> Outcome {

@@ -158,7 +158,7 @@ fn waiver_counts_only_for_its_copy_and_until_it_ends() {
         let mut site = half_copied();
         let mut storage = storage_with_copies(&["cloud", "usb"]);
         let mut copy = storage.location(slot).unwrap();
-        copy.settings = copy.settings.with_waiver(Some(UnixMillis(site.now().0 + millis_left)));
+        copy.settings.waived_until = Some(UnixMillis(site.now().0 + millis_left));
         storage.set_location(copy).unwrap();
         site.set_storage(2, storage);
         assert_eq!(site.awaited_copies().len(), usize::from(is_awaited), "slot {slot}, {millis_left} ms");
@@ -213,7 +213,7 @@ fn guard_of_a_job_ends_only_when_that_job_backs_up_or_is_given_up() {
 
         let mut given_up = site.clone();
         let mut statement = given_up.statement(DispositionAction::Forget, &[]);
-        statement.set_gives_up_job(series.job(), promoted_at);
+        statement.gives_up_job = Some((promoted_at, series.job()));
         given_up.sign(ADMIN, &statement).unwrap();
         assert_eq!(guarded_jobs(&given_up), [other_job]);
     }
@@ -251,7 +251,7 @@ fn giving_up_a_machine_before_a_promotion_does_not_end_its_guard() {
         let mut site = Site::with_states("X-");
         let promoted_at = site.promote();
         let mut statement = site.statement(DispositionAction::Forget, &[]);
-        statement.set_gives_up_all(UnixMillis(promoted_at.0 - millis_before));
+        statement.gives_up_all_at = Some(UnixMillis(promoted_at.0 - millis_before));
         site.sign(ADMIN, &statement).unwrap();
         site.mark(DispositionAction::Pin, &[2]).unwrap();
         assert_eq!(site.inherited_in_days(0).is_some(), is_guarded, "{millis_before} ms before");

@@ -57,7 +57,7 @@ fn lacks_online_copy(problems: &[PathProblem]) -> bool {
 impl LastCompleteSnapshot {
     pub fn new(snapshot: Option<Box<Snapshot>>, rules: &BackupRules) -> Self {
         let Some(snapshot) = snapshot else { return Self::default() };
-        let excluded_files = snapshot.manifest.excluded_files();
+        let excluded_files = snapshot.manifest.excluded_files;
         let torn_paths = snapshot.commit.torn_paths.clone();
         let has_live_databases = rules.has_online_copies
             && (predates_online_copies(&snapshot.manifest.program) || lacks_online_copy(&snapshot.manifest.problems));

@@ -230,8 +230,8 @@ fn forget(scene: &mut Scene, selection: &ForgetSelection<'_>) -> Vec<SnapshotRec
     let action = if selection.skips_grace { DispositionAction::ForgetNow } else { DispositionAction::Forget };
     let mut statement = scene.site.statement(action, &sequences);
     match selection.job {
-        Some(job) if selection.all => statement.set_gives_up_job(job.id(), scene.site.now()),
-        None if selection.all => statement.set_gives_up_all(scene.site.now()),
+        Some(job) if selection.all => statement.gives_up_job = Some((scene.site.now(), job.id())),
+        None if selection.all => statement.gives_up_all_at = Some(scene.site.now()),
         _ => {}
     }
     scene.site.sign(ADMIN, &statement).unwrap();
