@@ -82,19 +82,8 @@ impl Operator {
         Welcome { generations: vec![first], index: IndexKeys::new(self.env.rng.array()), more: Default::default() }
     }
 
-    /// Adds a domain with the default compression.
-    pub async fn add_domain(
-        &self,
-        name: &str,
-        storage: &Storage,
-        trust: Trust,
-        secrets: &Welcome,
-    ) -> Result<Domain, Failure> {
-        self.add_domain_with_codec(name, storage, trust, Codec::default(), secrets).await
-    }
-
     /// Adds a domain. Its secrets are encrypted to the admins, and its index key to the orchestrators.
-    pub async fn add_domain_with_codec(
+    pub async fn add_domain(
         &self,
         name: &str,
         storage: &Storage,

@@ -279,7 +279,7 @@ async fn directory_that_never_pauses_is_reported_alone_unless_the_policy_allows_
 
 #[tokio::test]
 async fn directory_whose_files_are_renamed_without_a_pause_is_reported_and_has_them_all() {
-    for calls_per_move in [7, 12, 30] {
+    for calls_per_move in [20, 30, 50] {
         let mut world = world();
         let count = 40;
         for number in 0..count {

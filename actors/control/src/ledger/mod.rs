@@ -82,7 +82,7 @@ pub use self::{
         state::{BatchPhase, DomainPruneState, PruneBatch, WithdrawnPacks},
     },
     rebuild::backup,
-    replay_rules::min_cluster_version,
+    replay_rules::{compares_imports, min_cluster_version},
     snapshots::{
         lease::OpenLease,
         marked::{MarkedSnapshot, is_expired, is_judged},

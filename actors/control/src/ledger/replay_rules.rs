@@ -85,6 +85,11 @@ impl ReplayRules {
     }
 }
 
+/// Whether the program that a stored import names has compared that import with a listing.
+pub fn compares_imports(program: &str) -> bool {
+    !["nuthatch/0.1.", "nuthatch/0.2."].iter().any(|old| program.starts_with(old))
+}
+
 /// The lowest cluster version that allows a command.
 pub fn min_cluster_version(command: &Command) -> u8 {
     match command {

@@ -55,7 +55,7 @@ impl Cluster {
         let storage = nodes.storage(RepositoryId(env.rng.array()));
         let storage = operator.add_storage(storage, &credential(), ExpectedMarker::Nothing).await?;
         let secrets = operator.make_secrets(Cipher::Aes256Gcm);
-        let domain = operator.add_domain("fleet", &storage, Trust::Trusting, &secrets).await?;
+        let domain = operator.add_domain("fleet", &storage, Trust::Trusting, Default::default(), &secrets).await?;
         let expires = env.clock.now().plus_secs(TOKEN_SECS);
         let new =
             NewEnrollmentToken { name: "fleet".into(), uses: clients, expires, domain: domain.id, tags: Vec::new() };

@@ -135,20 +135,14 @@ pub async fn run(args: AlertAddArgs, output: CommandOutput) -> Result<(), CliErr
     let severity = Severity::ALL.into_iter().find(|severity| severity.name() == args.severity).unwrap_or_default();
     let matcher = Matcher { kinds: args.kinds, severity, tags: args.tags, only_named: args.only_named };
     let certificates = args.ca_file.as_deref().map(|path| read_certificates(path, &channel)).transpose()?;
-    let mut target = Target {
+    let target = Target {
         name: args.name,
         channel: Some(channel),
         matcher,
-        wants_weekly_report: false,
-        certificates: Vec::new(),
+        wants_weekly_report: args.weekly_report,
+        certificates: certificates.unwrap_or_default(),
         more: Default::default(),
     };
-    if let Some(certificates) = certificates {
-        target.certificates = certificates;
-    }
-    if args.weekly_report {
-        target.wants_weekly_report = true;
-    }
     OperatorSession::with(&args.home, async |session| save_target(session, &target).await).await?;
     output.result_with_advice(AlertTargetJson::new(&target), || {
         let name = text::escape_controls(&target.name);

@@ -95,12 +95,7 @@ fn is_copy_erased(has_local_trash: bool, kept_packs: &Result<u64, CliError>) -> 
 
 /// Withdraws the waiver, and advances the copy's mark to `mark` unless it is later already.
 fn settings_after_erasure(settings: LocationSettings, mark: Option<UnixMillis>) -> LocationSettings {
-    match mark {
-        Some(mark) if settings.erased_through < Some(mark) => {
-            LocationSettings { erased_through: Some(mark), ..LocationSettings { waived_until: None, ..settings } }
-        }
-        _ => LocationSettings { waived_until: None, ..settings },
-    }
+    LocationSettings { waived_until: None, erased_through: settings.erased_through.max(mark), ..settings }
 }
 
 /// The possible remains in a copy after an attempt to erase it. A failure does not count if an earlier run has erased
@@ -348,10 +343,8 @@ mod tests {
     #[test]
     fn the_waiver_always_ends_and_the_mark_never_goes_back() {
         let later = NOW.plus_secs(1);
-        let waived = LocationSettings {
-            waived_until: Some(later),
-            ..LocationSettings { erased_through: Some(NOW), ..LocationSettings::removable() }
-        };
+        let waived =
+            LocationSettings { waived_until: Some(later), erased_through: Some(NOW), ..LocationSettings::removable() };
         for (mark, expected) in [(None, NOW), (Some(UnixMillis(1)), NOW), (Some(later), later)] {
             let settings = settings_after_erasure(waived.clone(), mark);
             assert_eq!(settings.erased_through, Some(expected));

@@ -87,17 +87,14 @@ pub(super) async fn answer_smtp(stream: impl AsyncRead + AsyncWrite + Unpin, ref
 }
 
 async fn send(channel: Channel, trusted: Option<&[u8]>, notice: &Notice) -> Result<(), SendError> {
-    let mut target = Target {
+    let target = Target {
         name: "ops".into(),
         channel: Some(channel),
         matcher: Matcher::default(),
         wants_weekly_report: false,
-        certificates: Vec::new(),
+        certificates: trusted.into_iter().map(Vec::from).collect(),
         more: Default::default(),
     };
-    if let Some(trusted) = trusted {
-        target.certificates = vec![trusted.to_vec()];
-    }
     ChannelNotifier { clock: Arc::new(SystemClock::new()), hooks: HookRunner::default() }.send(&target, notice).await
 }
 

@@ -26,6 +26,6 @@ impl OperatorSession {
             return Err(CliError::exists(format!("the domain {name:?} already exists: choose another name")));
         }
         let secrets = self.operator.make_secrets(cipher);
-        Ok(self.operator.add_domain_with_codec(name, storage, trust, codec, &secrets).await?)
+        Ok(self.operator.add_domain(name, storage, trust, codec, &secrets).await?)
     }
 }

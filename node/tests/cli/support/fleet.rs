@@ -218,7 +218,7 @@ impl Fleet {
         let credential = StorageCredential::new("the-access-key", "the-secret-key");
         let storage = operator.add_storage(storage, &credential, ExpectedMarker::Nothing).await.unwrap();
         let secrets = operator.make_secrets(Cipher::Aes256Gcm);
-        operator.add_domain("laptops", &storage, Trust::Trusting, &secrets).await.unwrap();
+        operator.add_domain("laptops", &storage, Trust::Trusting, Default::default(), &secrets).await.unwrap();
         session.close(Ok(())).await.unwrap();
     }
 

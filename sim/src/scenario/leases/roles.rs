@@ -54,7 +54,10 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     });
     let storage = storage.context("a storage")?;
     let secrets = operator.make_secrets(Cipher::Aes256Gcm);
-    let other = operator.add_domain("other", &storage, Trust::Untrusting, &secrets).await.context("domain create")?;
+    let other = operator
+        .add_domain("other", &storage, Trust::Untrusting, Default::default(), &secrets)
+        .await
+        .context("domain create")?;
     let others_token = founded.token_for(&me, &other, &secrets, "other", 1).await?;
     {
         let mut script = me.script();

@@ -265,7 +265,8 @@ pub async fn add_storage_and_domain(
     let cipher = if cipher < HALF { Cipher::ChaCha20Poly1305 } else { Cipher::Aes256Gcm };
     let trust = wanted_trust.unwrap_or(if trust < UNTRUSTING_CHANCE { Trust::Untrusting } else { Trust::Trusting });
     let secrets = operator.make_secrets(cipher);
-    let domain = operator.add_domain("home", &storage, trust, &secrets).await.context("domain create")?;
+    let domain =
+        operator.add_domain("home", &storage, trust, Default::default(), &secrets).await.context("domain create")?;
     Ok(Founded { operator, domain, secrets, root_seed, admin_seed })
 }
 

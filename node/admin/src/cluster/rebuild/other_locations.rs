@@ -18,10 +18,10 @@ pub fn refuse_stale(remains: &RecoveredCluster, flag: &str) -> Result<(), CliErr
     let Some(newest) = newer.max_by_key(|other| (!other.was_primary, other.newer_snapshots)) else { return Ok(()) };
     let name = &newest.location.storage.name;
     let takes_directory = flag == "--from";
-    let options = if let Some(address) = newest.location.settings.remote
+    let options = if let Some(address) = &newest.location.settings.remote
         && takes_directory
     {
-        format!("--from {}", shell_word(&address))
+        format!("--from {}", shell_word(address))
     } else if takes_directory && newest.location.settings.is_removable {
         "--from and its mount point".to_owned()
     } else {
@@ -71,7 +71,7 @@ pub(super) fn staleness_warnings(remains: &RecoveredCluster) -> Vec<String> {
     for other in uncompared_copies(remains).filter(|other| other.newer_snapshots == 0) {
         // Only the lost server answered at the recorded address of a disk or a remote.
         let reason = match &other.location.settings.remote {
-            Some(address) => format!("it is at {}", escape_controls(&address)),
+            Some(address) => format!("it is at {}", escape_controls(address)),
             None if other.location.settings.is_removable => "it is a disk that is not connected".to_owned(),
             None => other.unreachable.clone().unwrap_or_default(),
         };

@@ -193,7 +193,7 @@ fn section_rows(location: &LocationStatus, is_primary: bool, now: UnixMillis) ->
     let state = &location.state;
     let mut rows = vec![("Location", location.url.clone())];
     if let Some(address) = &location.settings.remote {
-        rows.push(("Remote", address));
+        rows.push(("Remote", address.clone()));
     }
     if !is_primary {
         rows.push(("Copied", copied_text(location, now)));

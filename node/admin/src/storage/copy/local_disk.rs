@@ -1,6 +1,5 @@
 //! Serves the disk of a location for as long as a command needs it, if this machine has that disk.
 
-use protocol::record::LocationSettings;
 use std::path::Path;
 
 #[cfg(target_os = "linux")]
@@ -78,8 +77,7 @@ impl LocalCopyDisk {
             remote_fs::has_write_cache(service.directory()).unwrap_or(location.settings.has_write_cache());
         if has_write_cache != location.settings.has_write_cache() {
             let _guard = session.home.lock()?;
-            disk.location.settings =
-                LocationSettings { write_cache: has_write_cache.then_some(true), ..location.settings.clone() };
+            disk.location.settings.write_cache = has_write_cache.then_some(true);
             session
                 .operator
                 .set_location_settings(location.storage.repository, location.slot, disk.location.settings.clone())

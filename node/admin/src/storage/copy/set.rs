@@ -187,8 +187,7 @@ pub async fn run(args: CopySetArgs, output: CommandOutput) -> Result<(), CliErro
         let mut trial = None;
         if args.renew_locks {
             trial = Some(session.operator.test_locks(storage.repository, location.slot).await?);
-            settings =
-                LocationSettings { renews_locks_since: renewed_since.or(Some(session.env().clock.now())), ..settings };
+            settings.renews_locks_since = renewed_since.or(Some(session.env().clock.now()));
         } else if args.no_renew_locks {
             settings.renews_locks_since = None;
         }

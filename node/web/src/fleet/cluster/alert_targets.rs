@@ -178,17 +178,14 @@ async fn add_target(
             .hint("Choose another name, or first remove that target on the Alerts page."));
     }
     let matcher = Matcher { severity: Severity::Warning, ..Matcher::default() };
-    let mut target = Target {
+    let target = Target {
         name: name.clone(),
         channel: Some(channel),
         matcher,
-        wants_weekly_report: false,
+        wants_weekly_report: form.weekly_report.is_some(),
         certificates: Vec::new(),
         more: Default::default(),
     };
-    if form.weekly_report.is_some() {
-        target.wants_weekly_report = true;
-    }
 
     let (sender, receiver) = oneshot::channel();
     let task_fleet = fleet.clone();

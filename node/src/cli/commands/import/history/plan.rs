@@ -66,7 +66,7 @@ pub async fn earlier_imports(client: &mut Client) -> Result<EarlierImports, CliE
                 let program = &snapshot.manifest.program;
                 let stats = snapshot.manifest.stats;
                 let Some(origin) = ImportOrigin::name_in_program(program) else { continue };
-                let was_compared = !["nuthatch/0.1.", "nuthatch/0.2."].iter().any(|old| program.starts_with(old));
+                let was_compared = control::ledger::compares_imports(program);
                 let is_rewritten = snapshot.manifest.original.is_some();
                 // The records are oldest first, so a repeated import replaces the one that it has mended, and a
                 // replacement its original.

@@ -70,7 +70,7 @@ impl Storages for AttachedCopies {
 /// The readable directories that may be this copy. The rebuild warns of a copy that it has not compared.
 async fn candidates(copy: &Location, home: &Path, output: CommandOutput) -> Vec<RebuildSource> {
     if let Some(address) = &copy.settings.remote {
-        output.status(&format!("Looking for the copy at {}.", escape_controls(&address)));
+        output.status(&format!("Looking for the copy at {}.", escape_controls(address)));
         let Ok(address) = RemoteAddress::parse(&address) else { return Vec::new() };
         return RebuildSource::on_remote(&address).await.into_iter().flatten().collect();
     }
