@@ -762,7 +762,7 @@ fn usn_and_cloud_only_extensions_keep_their_bytes() {
     let not_stored = NotStoredCounts { cloud_only: 1, with_streams: 2, cloud_kept: 3 };
     let mut manifest = Manifest { more: Default::default(), ..manifest() };
     manifest.set_origin(System::Windows, not_stored);
-    assert!(!manifest.cloud_kept.is_some());
+    assert!(manifest.cloud_kept.is_none());
     manifest.set_cloud_kept(not_stored);
     assert_eq!(codec::encode(&manifest.extensions()), [2, 20, 3, 1, 1, 2, 30, 1, 3]);
     assert_eq!((manifest.not_stored(), manifest.cloud_kept.is_some()), (not_stored, true));

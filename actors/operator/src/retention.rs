@@ -49,7 +49,7 @@ impl Operator {
         let mut statements = Vec::new();
         for batch in snapshots.chunks(limits::MARKS_AT_ONCE) {
             let mut statement = self.next_statement((client, review), DispositionAction::Undelete, batch);
-            statement.set_undoes_purges();
+            statement.undoes_purges = true;
             statements.push(statement);
         }
         self.send_statements(statements).await

@@ -263,3 +263,29 @@ impl Storage {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stored(settings: &LocationSettings) -> LocationSettings {
+        codec::decode("settings", &codec::encode(settings)).unwrap()
+    }
+
+    #[test]
+    fn remote_keeps_its_address_beside_the_time_of_a_refill() {
+        let remote = Some("sftp://box/backups".to_owned());
+        let refilled_at = Some(UnixMillis(1_800_000_000_000));
+        let read = stored(&LocationSettings { remote: remote.clone(), refilled_at, ..LocationSettings::default() });
+        assert_eq!((read.refill_began(), read.remote), (refilled_at, remote));
+    }
+
+    #[test]
+    fn stored_time_under_the_tag_of_the_remote_is_that_of_a_refill() {
+        let refilled_at = UnixMillis(1_800_000_000_000);
+        let mut settings = LocationSettings::default();
+        settings.more.set(10, &refilled_at);
+        let read = stored(&stored(&settings));
+        assert_eq!((read.refill_began(), read.remote), (Some(refilled_at), None));
+    }
+}

@@ -142,12 +142,6 @@ impl DispositionStatement {
         self.gives_up_job.filter(|(_, named)| *named == job).map(|(at, _)| at).or(self.gives_up_all_at)
     }
 
-    /// Makes it a statement that undeletes its snapshots even if they are purged.
-    pub fn set_undoes_purges(&mut self) {
-        self.action = DispositionAction::Undelete;
-        self.undoes_purges = true;
-    }
-
     /// Signs it.
     pub fn sign(&self, person: &Signer) -> Signed {
         Signed::new(person, sign::DISPOSITIONS, codec::encode(self))

@@ -103,7 +103,7 @@ fn promotion_swaps_addresses_and_keeps_each_credential_in_its_slot() {
     assert_eq!(storage.primary().storage, bucket("b2"));
     let former = storage.copies().remove(0);
     assert_eq!(former.credential_id(), SecretId::StorageMinting(repository(1)));
-    assert!(former.storage.has_flag(StorageFlag::NoAcl) && !former.storage.locations.is_some());
+    assert!(former.storage.has_flag(StorageFlag::NoAcl) && former.storage.locations.is_none());
     let subject = Subject::Secret(storage.credential_id());
     assert_eq!(subject, Subject::Secret(SecretId::StorageLocation(repository(1), 1)));
     assert_eq!(codec::decode::<Subject>("subject", &codec::encode(&subject)), Ok(subject));

@@ -9,9 +9,10 @@ use control::{
 };
 use env::notifier::Notice;
 use protocol::{
+    codec,
     failure::Failure,
     ids::ClientId,
-    record::{Channel, Selector, Subject},
+    record::{Channel, Order, Selector, Subject},
     replicated::{Alert, Command, Condition, Enrollment, HealthIssue, Severity},
     wire,
 };
@@ -91,7 +92,7 @@ pub async fn put_order(context: &Context, caller: &AuthorizedCaller<'_>, call: w
     if call.order.head.author != caller.incoming.caller {
         return Err(Failure::denied("an order must be sent by the person who signed it"));
     }
-    protocol::codec::decode::<protocol::record::Order>("order", &call.order.body.0)?.check_extensions()?;
+    codec::decode::<Order>("order", &call.order.body.0)?.check_extensions()?;
     let subject = Subject::Person(caller.incoming.caller);
     let person = context.records.set().read().winner(&subject).map(|record| record.signed().clone());
     context.log.admit_newest_keyset(context.records.set()).await?;

@@ -9,7 +9,7 @@ use control::{policy::SelectedPolicies, retention};
 use protocol::{
     failure::Failure,
     record::Subject,
-    replicated::{Command, PruneAction, PruneOptions, PruneStatement, SnapshotRecord},
+    replicated::{Command, DispositionStatement, PruneAction, PruneOptions, PruneStatement, SnapshotRecord},
     wire,
 };
 
@@ -88,7 +88,7 @@ pub async fn change_disposition(
     if call.statement.author != key {
         return Err(Failure::denied("a statement must be sent by the person who signed it"));
     }
-    protocol::replicated::DispositionStatement::verify(&call.statement)?.check_extensions()?;
+    DispositionStatement::verify(&call.statement)?.check_extensions()?;
     let person = context.records.set().read().winner(&Subject::Person(key)).map(|record| record.signed().clone());
     context.log.admit_newest_keyset(context.records.set()).await?;
     catch_up_and_propose(context, Command::MarkSnapshots { statement: call.statement, person }).await.map(drop)

@@ -252,7 +252,7 @@ fn undoing_a_purge_needs_the_cluster_version() {
     raise_to(&mut ledger, versions::RELISTING - 1);
     let mut machine = Machine { ledger, ..Machine::new() };
     let mut statement = machine.statement(DispositionAction::Undelete, &[]);
-    statement.set_undoes_purges();
+    statement.undoes_purges = true;
     assert_eq!(code(machine.sign(ADMINS[0], &statement)), Code::Invalid);
 }
 

@@ -26,7 +26,7 @@ impl CloudOnlyItems {
         selector: &RestoreSelector,
     ) -> Self {
         // Such a snapshot has only one count for all its paths.
-        if !manifest.cloud_kept.is_some() {
+        if manifest.cloud_kept.is_none() {
             return Self { count: manifest.not_stored().cloud_only, example: None };
         }
         let mut items = Self::default();

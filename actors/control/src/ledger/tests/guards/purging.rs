@@ -96,7 +96,7 @@ fn only_an_admin_undoes_a_purge_and_a_voter_accepts_only_that() {
     let before = site.ledger.clone();
     assert_eq!(code(site.mark(DispositionAction::Undelete, &[1])), Code::Invalid);
     let mut statement = site.statement(DispositionAction::Undelete, &[1]);
-    statement.set_undoes_purges();
+    statement.undoes_purges = true;
     assert_eq!(code(site.sign(OWNER, &statement)), Code::Denied);
     let forgetting = DispositionStatement { action: DispositionAction::Forget, ..statement.clone() };
     assert_eq!(code(site.sign(ADMIN, &forgetting)), Code::Invalid);
@@ -127,7 +127,7 @@ fn copy_is_incomplete_once_an_original_is_purged_without_it() {
 fn a_rebuild_pins_an_unpinned_snapshot_whose_purge_was_undone() {
     let mut site = Site::with_states("XX--");
     let mut statement = site.statement(DispositionAction::Undelete, &[2]);
-    statement.set_undoes_purges();
+    statement.undoes_purges = true;
     site.sign(ADMIN, &statement).unwrap();
     site.mark(DispositionAction::Unpin, &[2]).unwrap();
 
