@@ -21,7 +21,7 @@ use crate::{
 /// The command that gives a copy a new credential or login, or accepts it empty. A disk has none.
 fn adopt_command(copy: &Location) -> Option<String> {
     match &copy.settings.remote {
-        Some(address) => Some(Cure::AdoptRemote(&copy.storage.name, &address).to_string()),
+        Some(address) => Some(Cure::AdoptRemote(&copy.storage.name, address).to_string()),
         None if copy.settings.is_disk() => None,
         None => Some(Cure::AdoptCopy(&copy.storage).to_string()),
     }
@@ -58,7 +58,7 @@ pub fn late(copy: &str, settings: &LocationSettings, as_of: Option<UnixMillis>, 
 /// The issue of a copy whose rounds only a lost ledger had recorded. Disks and remotes must be set up on the new server.
 pub fn unchecked_since_rebuild(copy: &str, settings: &LocationSettings, severity: Severity) -> HealthIssue {
     let step = match &settings.remote {
-        Some(address) => format!("Run {} on the server.", Cure::AdoptRemote(copy, &address)),
+        Some(address) => format!("Run {} on the server.", Cure::AdoptRemote(copy, address)),
         None if settings.is_disk() => {
             format!("Mount its disk, and run {} with its mount point.", Cure::AdoptDisk(copy))
         }

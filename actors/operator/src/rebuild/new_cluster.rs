@@ -94,7 +94,7 @@ impl RecoveredCluster {
         if let Some(address) = &self.public_address
             && let Some(node) = orchestrators.first_mut()
         {
-            node.public = Some(address).map(ToString::to_string);
+            node.public = Some(address.to_string());
         }
         let (number, lost_keyset) = &self.keyset;
         let mut keyset = Keyset { orchestrators: orchestrators.clone(), founds: true, ..lost_keyset.clone() };

@@ -177,8 +177,8 @@ fn location_parts(rebuild: &str, storage: &Storage, location: &Location) -> [She
     let about = format!("{:?} is {role} of the storage {:?}", location.storage.name, storage.name);
     if let Some(address) = &location.settings.remote {
         return [
-            SheetPart::Paragraph(format!("{about}.\n{}", recovery::remote_requirements(&address))),
-            SheetPart::Verbatim(format!("  {rebuild} --dir NEW_DISK{OPTION_BREAK}--from {}", shell_word(&address))),
+            SheetPart::Paragraph(format!("{about}.\n{}", recovery::remote_requirements(address))),
+            SheetPart::Verbatim(format!("  {rebuild} --dir NEW_DISK{OPTION_BREAK}--from {}", shell_word(address))),
             SheetPart::Blank("The login is kept at:"),
         ];
     }

@@ -77,8 +77,8 @@ pub fn restore_from_copies(storage: &Storage) -> String {
         if let Some(address) = &copy.settings.remote {
             format!(
                 "\nIf the storage is lost, use the copy \"{name}\".\n{}\n\n  {RESTORE}{OPTION_BREAK}--from-storage {}\n",
-                remote_requirements(&address),
-                shell_word(&address)
+                remote_requirements(address),
+                shell_word(address)
             )
         } else if copy.settings.is_removable {
             format!(

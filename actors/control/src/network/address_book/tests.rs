@@ -30,7 +30,7 @@ fn book_with_announcement([named, seen, earlier]: [&str; 3]) -> AddressBook {
         earlier: None,
         more: Default::default(),
     };
-    said.earlier = Some(earlier).map(Into::into);
+    said.earlier = Some(earlier.into());
     let mut records = RecordSet::new(cluster(), key(ROOT));
     records.insert(keyset(1));
     records.insert(record(ORCHESTRATORS[0], 1, Payload::Address(said)));

@@ -17,7 +17,7 @@ use node_session::{
     terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
-    record::Location,
+    record::{Location, LocationSettings},
     replicated::{CopyRequest, LocationState, PruneOptions},
 };
 use schemars::JsonSchema;

@@ -130,7 +130,7 @@ pub(crate) fn adoption_note(copy: &Location) -> String {
         return format!(
             "The copy {name:?} gets no backups until the new server has a login for it. Run {} there, and revoke the \
              lost server's login.",
-            adopt_command(name, &address)
+            adopt_command(name, address)
         );
     }
     format!(

@@ -161,7 +161,7 @@ fn advise_adoption(error: CliError, copy: &Location) -> CliError {
         return error.hint(format!(
             "This machine has no login for that remote, so run this command on the one that has. If this machine has \
              replaced it, run {}.",
-            adopt_command(name, &address)
+            adopt_command(name, address)
         ));
     }
     error.hint(format!(

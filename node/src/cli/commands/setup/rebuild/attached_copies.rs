@@ -71,7 +71,7 @@ impl Storages for AttachedCopies {
 async fn candidates(copy: &Location, home: &Path, output: CommandOutput) -> Vec<RebuildSource> {
     if let Some(address) = &copy.settings.remote {
         output.status(&format!("Looking for the copy at {}.", escape_controls(address)));
-        let Ok(address) = RemoteAddress::parse(&address) else { return Vec::new() };
+        let Ok(address) = RemoteAddress::parse(address) else { return Vec::new() };
         return RebuildSource::on_remote(&address).await.into_iter().flatten().collect();
     }
     if !copy.settings.is_removable {
