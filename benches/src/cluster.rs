@@ -106,7 +106,6 @@ impl Nodes {
             virtual_host: false,
             ca_certificates: Vec::new(),
             flags: 0,
-            locations: None,
             capacity: None,
             public: None,
             more: Default::default(),

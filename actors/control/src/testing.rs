@@ -57,7 +57,6 @@ pub fn storage_named(name: &str) -> Storage {
         ca_certificates: Vec::new(),
         credential: protocol::ids::Hash::of(name.as_bytes()),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),

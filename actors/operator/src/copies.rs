@@ -102,7 +102,7 @@ impl Operator {
         let unverified = self.records(vec![Subject::Storage(storage.repository)]).await?;
         let records = self.authorized_records(unverified).await?;
         let recorded = match records.winner(&Subject::Storage(storage.repository)).map(Record::payload) {
-            Some(Payload::Storage(recorded)) if recorded.locations.is_some() => recorded,
+            Some(Payload::Storage(recorded)) if recorded.has_locations() => recorded,
             _ => return Ok(()),
         };
         if let Some(copy) = recorded.copies().iter().find(|copy| copy.storage.has_same_address(storage)) {
@@ -111,7 +111,7 @@ impl Operator {
                 copy.storage.name
             )));
         }
-        storage.locations = recorded.locations.clone().or(storage.locations.take());
+        storage.keep_locations_of(recorded);
         Ok(())
     }
 

@@ -250,7 +250,6 @@ impl History {
             ca_certificates: Vec::new(),
             credential: Default::default(),
             flags: 0,
-            locations: None,
             capacity: None,
             public: None,
             more: Default::default(),

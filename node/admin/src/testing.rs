@@ -144,7 +144,6 @@ pub fn storage(name: &str) -> Storage {
         ca_certificates: vec![ca_of(name)],
         credential: Default::default(),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),

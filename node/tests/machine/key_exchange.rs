@@ -83,7 +83,6 @@ impl Server {
             virtual_host: false,
             ca_certificates: vec![self.certificate.to_vec()],
             flags: 0,
-            locations: None,
             capacity: None,
             public: None,
             more: Default::default(),

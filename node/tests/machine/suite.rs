@@ -35,7 +35,6 @@ pub fn storage(endpoint: impl Into<String>, bucket: &str, prefix: &str) -> Stora
         virtual_host: false,
         ca_certificates: Vec::new(),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),

@@ -55,7 +55,7 @@ impl ExcludedFiles {
 }
 
 /// A snapshot's metadata and root directory.
-#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Extensible)]
 #[extensible(stored)]
 pub struct Manifest {
     /// The machine.

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The cluster's admins and orchestrators. It is the only record that the root signs; a higher number replaces a lower.
-#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Extensible)]
 pub struct Keyset {
     /// The name of the cluster, for people.
     pub name: String,

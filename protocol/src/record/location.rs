@@ -19,6 +19,9 @@ use crate::{
 /// The permanent number of a location within its storage. The first primary has 0.
 pub type Slot = u8;
 
+/// The extension of a storage record that holds its `Locations`. It is no field, because it contains storages, and a
+/// forged record could nest those without end.
+const LOCATIONS: u32 = 4;
 const DAY_SECS: u64 = 86_400;
 
 /// One location of a repository.
@@ -121,7 +124,13 @@ impl LocationSettings {
 
     /// The time of its last refill. Stored records may have that under the tag of `remote`.
     pub fn refill_began(&self) -> Option<UnixMillis> {
-        self.refilled_at.or_else(|| self.more.read("location", 10).ok()?)
+        self.refilled_at.max(self.more.read("location", 10).ok().flatten())
+    }
+
+    /// Records a refill, also where 0.8.0 reads it unless `remote` is there. Release 0.10.0 can set only the field.
+    pub fn begin_refill(&mut self, now: UnixMillis) {
+        self.refilled_at = Some(now);
+        self.more.set(10, &now);
     }
 
     /// Whether an admin lets the copy give up everything that the primary has pruned, without any delay.
@@ -141,14 +150,21 @@ impl Storage {
     /// The record's `Locations`. A record without that extension has only its primary, in slot 0 and under the
     /// storage's name.
     fn locations_extension(&self) -> Locations {
-        let stored = self.locations.as_deref().cloned();
+        let stored = self.more.read("storage", LOCATIONS).ok().flatten();
         stored.unwrap_or_else(|| Locations { name: self.name.clone(), ..Locations::default() })
     }
 
     /// The location to which clients write. It has the storage's name until a copy is promoted.
     pub fn primary(&self) -> Location {
         let Locations { slot, name, settings, since, .. } = self.locations_extension();
-        Location { slot, storage: Self { name, locations: None, ..self.clone() }, settings, since }
+        let mut storage = Self { name, ..self.clone() };
+        storage.more.remove(LOCATIONS);
+        Location { slot, storage, settings, since }
+    }
+
+    /// Whether the record lists locations. It still does after its last copy was removed.
+    pub fn has_locations(&self) -> bool {
+        self.more.get(LOCATIONS).is_some()
     }
 
     /// The copies.
@@ -226,6 +242,13 @@ impl Storage {
         self.replace_locations(locations)
     }
 
+    /// Takes over the copies, and the primary's slot and settings, from an earlier record of this storage.
+    pub fn keep_locations_of(&mut self, earlier: &Self) {
+        if earlier.has_locations() {
+            self.more.set(LOCATIONS, &earlier.locations_extension());
+        }
+    }
+
     /// Whether both have the same endpoint, bucket and prefix.
     pub fn has_same_address(&self, other: &Self) -> bool {
         (&self.endpoint, &self.bucket, &self.prefix) == (&other.endpoint, &other.bucket, &other.prefix)
@@ -248,12 +271,12 @@ impl Storage {
 
     /// Rewrites the record with these locations, of which the first is the primary.
     fn replace_locations(&mut self, mut locations: Vec<Location>) -> Result<(), Failure> {
-        locations.iter_mut().for_each(|location| location.storage.locations = None);
+        locations.iter_mut().for_each(|location| location.storage.more.remove(LOCATIONS));
         let last_slot =
             locations.iter().map(|location| location.slot).fold(self.locations_extension().last_slot, Slot::max);
         let Location { slot, mut storage, settings, since } = locations.remove(0);
         let name = std::mem::replace(&mut storage.name, self.name.clone());
-        storage.locations = Some(Box::new(Locations { slot, name, settings, since, copies: locations, last_slot }));
+        storage.more.set(LOCATIONS, &Locations { slot, name, settings, since, copies: locations, last_slot });
         if codec::encode(&storage).len() > limits::RECORD_BYTES_MAX - limits::RECORD_HEAD_BYTES_MAX {
             return Err(Failure::invalid(
                 "the CA certificates of all locations do not fit into one record: give only the root certificates",
@@ -276,7 +299,9 @@ mod tests {
     fn remote_keeps_its_address_beside_the_time_of_a_refill() {
         let remote = Some("sftp://box/backups".to_owned());
         let refilled_at = Some(UnixMillis(1_800_000_000_000));
-        let read = stored(&LocationSettings { remote: remote.clone(), refilled_at, ..LocationSettings::default() });
+        let mut settings = LocationSettings { remote: remote.clone(), ..LocationSettings::default() };
+        settings.begin_refill(UnixMillis(1_800_000_000_000));
+        let read = stored(&settings);
         assert_eq!((read.refill_began(), read.remote), (refilled_at, remote));
     }
 

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
-use super::location::Locations;
 use crate::{
     codec::extensions::{Extensible, Extensions},
     ids::{Hash, RepositoryId},
@@ -34,9 +33,6 @@ pub struct Storage {
     /// The bits of its [`StorageFlag`]s.
     #[tag(2)]
     pub flags: u64,
-    /// The copies, and the rest of the primary. They stay `Some` after the last copy was removed.
-    #[tag(4)]
-    pub locations: Option<Box<Locations>>,
     /// The capacity in bytes that an admin has stated. It causes warnings, and refuses nothing.
     #[tag(6)]
     pub capacity: Option<u64>,

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// A recipient of alerts. It may contain secrets, so only admins and orchestrators can read it.
-#[derive(Debug, Clone, PartialEq, Eq, Extensible)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Extensible)]
 pub struct Target {
     /// The name that people and policies use.
     pub name: String,
@@ -115,13 +115,12 @@ mod tests {
             certificates: Vec::new(),
             more: Extensions::default(),
         };
-        assert!(!target.wants_weekly_report && target.certificates.is_empty());
+        assert_eq!(target.extensions(), Extensions::default());
 
         target.wants_weekly_report = true;
         target.certificates = vec![vec![0x30, 0]];
-        assert_eq!(codec::encode(&target.more), [2, 2, 0, 4, 4, 1, 2, 0x30, 0]);
-        assert_eq!(target.more.check_critical("target", &[]), Ok(()));
-        assert!(target.wants_weekly_report);
-        assert_eq!(target.certificates, [[0x30, 0]]);
+        assert_eq!(codec::encode(&target.extensions()), [2, 2, 0, 4, 4, 1, 2, 0x30, 0]);
+        assert_eq!(target.extensions().check_critical("target", &[]), Ok(()));
+        assert_eq!(codec::decode("target", &codec::encode(&target)), Ok(target));
     }
 }

@@ -60,7 +60,6 @@ fn the_simulated_storage_conforms() {
         virtual_host: false,
         ca_certificates: Vec::new(),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),

@@ -73,7 +73,6 @@ pub(crate) fn records() -> RecordSet {
         virtual_host: false,
         ca_certificates: Vec::new(),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),

@@ -101,7 +101,6 @@ impl Machine {
                 ca_certificates: Vec::new(),
                 credential: Hash([0; 32]),
                 flags: 0,
-                locations: None,
                 capacity: None,
                 public: None,
                 more: Default::default(),

@@ -122,7 +122,6 @@ mod tests {
             ca_certificates: Vec::new(),
             credential: Default::default(),
             flags: 0,
-            locations: None,
             capacity: None,
             public: None,
             more: Default::default(),

@@ -322,14 +322,7 @@ mod tests {
     }
 
     fn target(matcher: Matcher) -> Target {
-        Target {
-            name: "ops".into(),
-            channel: Some(Channel::Command("page".into())),
-            matcher,
-            wants_weekly_report: false,
-            certificates: Vec::new(),
-            more: Default::default(),
-        }
+        Target { name: "ops".into(), channel: Some(Channel::Command("page".into())), matcher, ..Target::default() }
     }
 
     #[test]

@@ -130,7 +130,7 @@ pub fn newest_copied<'a>(
 
 /// Refuses a storage record that drops the locations, or that promotes a copy in which a sweep is deleting.
 pub fn check_storage_change(ledger: &Ledger, current: &Storage, new: &Storage) -> Result<(), Failure> {
-    if current.locations.is_some() && new.locations.is_none() && !new.has_flag(StorageFlag::Removed) {
+    if current.has_locations() && !new.has_locations() && !new.has_flag(StorageFlag::Removed) {
         return Err(Failure::invalid(format!(
             "this change would drop the copies and the scrub settings of the storage {:?}: run the command again",
             current.name

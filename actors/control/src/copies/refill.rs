@@ -20,7 +20,7 @@ pub fn begin(storage: &mut Storage, now: UnixMillis) -> Result<(), Failure> {
         return Ok(());
     }
     let mut primary = storage.primary();
-    primary.settings.refilled_at = Some(now);
+    primary.settings.begin_refill(now);
     storage.set_location(primary)
 }
 

@@ -32,7 +32,6 @@ fn bucket(name: &str) -> Storage {
         ca_certificates: Vec::new(),
         credential: Hash::of(name.as_bytes()),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),
@@ -103,7 +102,7 @@ fn promotion_swaps_addresses_and_keeps_each_credential_in_its_slot() {
     assert_eq!(storage.primary().storage, bucket("b2"));
     let former = storage.copies().remove(0);
     assert_eq!(former.credential_id(), SecretId::StorageMinting(repository(1)));
-    assert!(former.storage.has_flag(StorageFlag::NoAcl) && former.storage.locations.is_none());
+    assert!(former.storage.has_flag(StorageFlag::NoAcl) && !former.storage.has_locations());
     let subject = Subject::Secret(storage.credential_id());
     assert_eq!(subject, Subject::Secret(SecretId::StorageLocation(repository(1), 1)));
     assert_eq!(codec::decode::<Subject>("subject", &codec::encode(&subject)), Ok(subject));

@@ -74,14 +74,7 @@ impl World {
 
     fn add_target(&mut self, name: &str, wants_report: bool) {
         let channel = Some(Channel::Command("page".into()));
-        let mut target = Target {
-            name: name.into(),
-            channel,
-            matcher: Default::default(),
-            wants_weekly_report: false,
-            certificates: Vec::new(),
-            more: Default::default(),
-        };
+        let mut target = Target { name: name.into(), channel, matcher: Default::default(), ..Target::default() };
         if wants_report {
             target.wants_weekly_report = true;
         }

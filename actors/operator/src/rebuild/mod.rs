@@ -361,9 +361,8 @@ impl RecoveredCluster {
                 }
                 RecordedLocation::UnreachableFromHere => {}
                 RecordedLocation::Moved => {
-                    let Storage { repository, name, flags, locations, capacity, public, more, .. } = recorded.clone();
-                    let mut moved =
-                        Storage { repository, name, flags, locations, capacity, public, more, ..given.clone() };
+                    let Storage { repository, name, flags, capacity, public, more, .. } = recorded.clone();
+                    let mut moved = Storage { repository, name, flags, capacity, public, more, ..given.clone() };
                     moved.set_flag(StorageFlag::PlainHttp, given.has_flag(StorageFlag::PlainHttp));
                     moved.set_flag(StorageFlag::Role, credential.is_role());
                     self.moved_storage = Some(moved);

@@ -57,7 +57,7 @@ impl RecoveredCluster {
         if !primary.ca_certificates.is_empty() {
             primary.public = old.storage.public_address().as_deref().map(ToString::to_string);
         }
-        if storage.locations.is_some() {
+        if storage.has_locations() {
             // The new primary is not on the old one's mount.
             let mut settings =
                 LocationSettings { write_cache: None, ..LocationSettings { remote: None, ..old.settings.clone() } };

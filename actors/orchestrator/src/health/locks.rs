@@ -15,7 +15,7 @@ use crate::{context::Context, marker_check::VerifiedStore};
 fn locked_locations(context: &Context) -> Vec<(Location, bool, Arc<VerifiedStore>)> {
     let mut locations = Vec::new();
     let storages: Vec<_> =
-        context.records.set().read().storages().filter(|storage| storage.locations.is_some()).cloned().collect();
+        context.records.set().read().storages().filter(|storage| storage.has_locations()).cloned().collect();
     for storage in storages {
         for location in
             storage.locations().into_iter().filter(|location| location.settings.renews_locks_since.is_some())

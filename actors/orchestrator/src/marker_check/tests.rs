@@ -106,7 +106,6 @@ pub fn guarded(bucket: Bucket) -> (Arc<Bucket>, VerifiedStore) {
         virtual_host: false,
         ca_certificates: Vec::new(),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),

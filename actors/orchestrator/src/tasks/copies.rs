@@ -94,7 +94,7 @@ fn locations_to_maintain(context: &Context) -> BTreeMap<LocationKey, Storage> {
     }
     for storage in records.storages() {
         // A person can have a storage read that has no locations.
-        if storage.locations.is_some() || ledger.location_state(&storage.repository, 0).requested > 0 {
+        if storage.has_locations() || ledger.location_state(&storage.repository, 0).requested > 0 {
             for location in storage.locations() {
                 wanted.insert((storage.repository, location.slot), storage.clone());
             }

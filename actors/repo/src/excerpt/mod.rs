@@ -154,23 +154,10 @@ pub(crate) fn reduced_manifest(snapshot: &Snapshot, path: &Path, root: Entry) ->
         paths: if path == Path::new("/") { sources } else { vec![paths::to_blob(path.as_os_str())] },
         started,
         finished,
-        description: Default::default(),
-        tags: Default::default(),
-        excludes: Default::default(),
         program,
         stats: BackupStats { problems, ..BackupStats::default() },
-        volumes: Default::default(),
-        users: Default::default(),
-        groups: Default::default(),
-        problems: Vec::new(),
-        readings: None,
-        origin: None,
-        cloud_kept: None,
-        lease_granted_at: None,
-        excluded_files: Default::default(),
-        original: None,
-        more: Default::default(),
         root,
+        ..Manifest::default()
     };
     manifest.set_origin(snapshot.manifest.system(), Default::default());
     manifest

@@ -28,7 +28,6 @@ fn wildcard_matches_leave_out_virtual_file_systems_and_the_data_directory() {
         ca_certificates: Vec::new(),
         credential: Default::default(),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),

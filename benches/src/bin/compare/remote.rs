@@ -76,7 +76,6 @@ impl Remote {
             virtual_host: false,
             ca_certificates: Vec::new(),
             flags: 0,
-            locations: None,
             capacity: None,
             public: None,
             more: Default::default(),

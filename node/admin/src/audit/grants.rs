@@ -94,13 +94,7 @@ pub(super) fn describe_keyset_change(before: &Keyset, keyset: &Keyset) -> Option
 
 /// States the rights of everyone in a keyset whose predecessor is not in the log, as the founding one never is.
 pub(super) fn describe_whole_keyset(keyset: &Keyset) -> Option<AuditWording> {
-    let empty = Keyset {
-        admins: Vec::new(),
-        orchestrators: Vec::new(),
-        release_key: None,
-        more: Default::default(),
-        ..keyset.clone()
-    };
+    let empty = Keyset { name: keyset.name.clone(), founds: keyset.founds, ..Keyset::default() };
     Some(AuditWording { action: "admins and orchestrators set", ..describe_keyset_change(&empty, keyset)? })
 }
 

@@ -86,7 +86,7 @@ impl AuditHistory<'_> {
         let is_repeated = previous.as_ref() == Some(payload);
         match (payload, &previous) {
             (Payload::Storage(storage), Some(Payload::Storage(before))) => describe_storage_change(before, storage),
-            (Payload::Storage(storage), _) => storage.locations.is_some().then(|| describe_all_locations(storage)),
+            (Payload::Storage(storage), _) => storage.has_locations().then(|| describe_all_locations(storage)),
             (Payload::Domain(domain), Some(Payload::Domain(before))) => describe_escrow_change(Some(before), domain),
             (Payload::Domain(domain), _) => describe_escrow_change(None, domain),
             (Payload::Keyset(keyset), Some(Payload::Keyset(before))) => describe_keyset_change(before, keyset),
@@ -340,7 +340,6 @@ mod tests {
             ca_certificates: Vec::new(),
             credential: Hash([0; 32]),
             flags: 0,
-            locations: None,
             capacity: None,
             public: None,
             more: Default::default(),

@@ -72,7 +72,6 @@ impl Bucket {
             ca_certificates: Vec::new(),
             credential: Default::default(),
             flags: 0,
-            locations: None,
             capacity: None,
             public: None,
             more: Default::default(),

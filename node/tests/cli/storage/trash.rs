@@ -44,7 +44,6 @@ pub fn open_store(fleet: &Fleet, endpoint: &str, bucket: &str) -> Arc<dyn Object
         ca_certificates: Vec::new(),
         credential: Default::default(),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),

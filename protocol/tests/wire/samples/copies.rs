@@ -59,7 +59,6 @@ fn location(slot: u8, name: &str) -> Location {
         ca_certificates: Vec::new(),
         credential: Hash([slot; 32]),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),

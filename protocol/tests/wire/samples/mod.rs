@@ -148,7 +148,6 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
         ca_certificates: vec![vec![0x30, 0x03], vec![0x30]],
         credential: Hash([0x26; 32]),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),

@@ -208,14 +208,7 @@ fn copy_fills_up(director: &mut Director<'_>, member: Member) -> anyhow::Result<
     const LATE: &str = "copy_late";
     let matcher = Matcher { kinds: vec![LATE.into()], ..Matcher::default() };
     let channel = Some(Channel::Command("notify".into()));
-    let target = Payload::Target(Target {
-        name: "ops".into(),
-        channel,
-        matcher,
-        wants_weekly_report: false,
-        certificates: Vec::new(),
-        more: Default::default(),
-    });
+    let target = Payload::Target(Target { name: "ops".into(), channel, matcher, ..Target::default() });
     director.admin("alert target add", move |it| async move {
         Ok(it.me.decide(|| it.operator.submit(vec![target.clone()])).await?)
     })?;

@@ -75,14 +75,8 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     me.decide(|| operator.amend_policies("", PolicyEdit::All(policies.clone()), None)).await.context("policy apply")?;
     me.decide(|| set_policy(operator, &scheduled, &["overdue=20s"])).await?;
     let matcher = Matcher { kinds: vec!["late".into()], ..Matcher::default() };
-    let target = Target {
-        name: "ops".into(),
-        channel: Some(Channel::Command("tell".into())),
-        matcher,
-        wants_weekly_report: false,
-        certificates: Vec::new(),
-        more: Default::default(),
-    };
+    let target =
+        Target { name: "ops".into(), channel: Some(Channel::Command("tell".into())), matcher, ..Target::default() };
     me.retry(|| operator.submit(vec![Payload::Target(target.clone())])).await?;
     for step in [Step::Lying, Step::Honest, Step::Restoring] {
         me.until(|script| script.step >= step).await;

@@ -73,14 +73,8 @@ async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     let policy = ["sources=/data", "schedule=02:30", "before+=before", "after+=after"];
     me.decide(|| admin::set_policy(&founded.operator, &Selector::Cluster, &policy)).await?;
     let matcher = Matcher { kinds: vec!["late".into(), "failing".into()], ..Matcher::default() };
-    let target = Target {
-        name: "ops".into(),
-        channel: Some(Channel::Command("tell".into())),
-        matcher,
-        wants_weekly_report: false,
-        certificates: Vec::new(),
-        more: Default::default(),
-    };
+    let target =
+        Target { name: "ops".into(), channel: Some(Channel::Command("tell".into())), matcher, ..Target::default() };
     founded.operator.submit(vec![Payload::Target(target)]).await?;
     let token = founded.token(&me, "laptop", 1).await?;
     *me.script().token = Some(token);

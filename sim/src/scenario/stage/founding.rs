@@ -55,7 +55,6 @@ pub fn storage(repository: RepositoryId) -> Storage {
         virtual_host: false,
         ca_certificates: Vec::new(),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),

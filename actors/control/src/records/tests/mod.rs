@@ -58,7 +58,6 @@ fn storage(author: u8, id: u8, name: &str) -> Record {
         ca_certificates: Vec::new(),
         credential: Hash::default(),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Extensions::default(),

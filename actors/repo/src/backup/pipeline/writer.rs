@@ -469,14 +469,11 @@ impl WriterState {
             users,
             groups,
             problems: problems.for_manifest(),
-            readings: None,
-            origin: None,
-            cloud_kept: None,
             lease_granted_at: Some(run.lease.granted),
             excluded_files,
-            original: None,
             more: run.rules.manifest_extensions(),
             root,
+            ..Manifest::default()
         };
         manifest.set_readings(&readings);
         if import.is_none() {

@@ -137,7 +137,6 @@ impl BucketAddress {
             ca_certificates: Vec::new(),
             credential: Default::default(),
             flags: 0,
-            locations: None,
             capacity: None,
             public: None,
             more: Default::default(),

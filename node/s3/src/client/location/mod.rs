@@ -230,7 +230,6 @@ mod tests {
             virtual_host,
             ca_certificates: Vec::new(),
             flags: 0,
-            locations: None,
             capacity: None,
             public: None,
             more: Default::default(),

@@ -165,7 +165,6 @@ fn no_button_prunes_for_good_or_during_a_recovery() {
         ca_certificates: Vec::new(),
         credential: Default::default(),
         flags: 0,
-        locations: None,
         capacity: None,
         public: None,
         more: Default::default(),

@@ -246,14 +246,7 @@ fn prune_without_a_delay(director: &mut Director<'_>) -> anyhow::Result<()> {
 fn delete_packs(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
     let matcher = Matcher { kinds: vec!["audit".into()], ..Matcher::default() };
     let channel = Some(Channel::Command("tell".into()));
-    let target = Payload::Target(Target {
-        name: "ops".into(),
-        channel,
-        matcher,
-        wants_weekly_report: false,
-        certificates: Vec::new(),
-        more: Default::default(),
-    });
+    let target = Payload::Target(Target { name: "ops".into(), channel, matcher, ..Target::default() });
     director.admin("alert target add", move |it| async move {
         Ok(it.me.decide(|| it.operator.submit(vec![target.clone()])).await?)
     })?;
