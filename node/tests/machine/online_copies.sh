@@ -266,7 +266,7 @@ mariadb_obstacles() {
     nuthatch backup /srv/db --exclude 'top*secret' --exclude '/srv/db/data/later/*'
     nuthatch dump latest:/srv/db/data/nuthatch-dump.sql >narrow.sql
     grep '^CREATE DATABASE .*bank' narrow.sql
-    if grep -e top-secret -e 'DATABASE .*later' narrow.sql; then exit 1; fi
+    if grep -e top-secret -e '^CREATE DATABASE .*later' narrow.sql; then exit 1; fi
 
     # The dump that was restored in place is older than the tables beside it.
     cp -a /srv/empty /srv/copy

@@ -128,7 +128,7 @@ fn the_original_of_every_machine_stands_in_after_a_promotion() {
     sites.fleet.storage.kill();
     sites.copy("promote far --force --yes").well();
     for (client, original) in originals {
-        // If the copy lacks the newest index segment, the original lacks data until the leader has indexed its packs again.
+        // If the copy lacks the newest index segment, the original lacks data until the leader has indexed it again.
         let list = || sites.fleet.client(client, &["snapshot", "list"]).json()["snapshots"].clone();
         let listed = eventually(list, |listed| listed[0]["state"] == "present");
         assert!(listed[0]["id"] == original && listed[0]["pinned"] == false && listed[1].is_null(), "{listed}");
