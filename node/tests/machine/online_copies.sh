@@ -282,7 +282,8 @@ mariadb_obstacles() {
         mount -t tmpfs -o mode=1777 none /run/live
         exec mariadbd --no-defaults --user=mysql --datadir=/srv/container/data --socket=/srv/inside/run/socket \
             --skip-networking --skip-grant-tables --innodb-log-file-size=4M --innodb-buffer-pool-size=16M' >container.log 2>&1 &
-    eventually mariadb --no-defaults --socket="/proc/$!/root/run/live/socket" -e 'CREATE DATABASE contained'
+    eventually grep 'ready for connections' container.log
+    mariadb --no-defaults --socket="/proc/$!/root/run/live/socket" -e 'CREATE DATABASE contained'
     nuthatch backup /srv/container
     nuthatch dump latest:/srv/container/data/nuthatch-dump.sql >container.sql
     grep '^CREATE DATABASE .*contained' container.sql
