@@ -303,6 +303,18 @@ async fn directory_whose_files_are_renamed_without_a_pause_has_them_all_even_if_
 }
 
 #[tokio::test]
+async fn file_that_is_renamed_in_an_allowed_directory_is_stored() {
+    let mut world = world();
+    world.files.write("/src/m/unread", "message");
+    run_halfway(&world, |program| program.rename("/src/m/unread", "/src/m/read"));
+    let rules = machine_wide(BackupRules { allow_inconsistent: vec!["/src/m".into()], ..BackupRules::default() });
+    let outcome = world.try_backup(BackupRun { rules, ..world.job(&["/src"]) }).await.unwrap();
+    assert_eq!(problem_paths(&outcome), [""; 0]);
+    world.history.push(outcome);
+    assert_eq!(restored(&world).await, contents(&world.files, "/src"));
+}
+
+#[tokio::test]
 async fn files_that_keep_moving_to_a_distant_directory_are_all_stored() {
     for calls_per_move in [3, 20, 45, 70] {
         let mut world = world();

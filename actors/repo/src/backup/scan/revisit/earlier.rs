@@ -16,7 +16,7 @@ pub struct EarlierVersion {
     awaited_node: Option<Branch>,
     /// Whether the round reads the directory again. Otherwise it only passes through to directories below it.
     pub is_read_again: bool,
-    /// Whether the round drops and replaces nothing in it, because it is in an online copy or has never settled.
+    /// Whether the round drops and replaces nothing in it, because it need not settle or has never done so.
     pub only_gains_names: bool,
     /// Whether this is its first revisit.
     pub is_first_revisit: bool,

@@ -87,6 +87,8 @@ pub struct Revisits {
     visited: BTreeSet<DirectoryId>,
     /// The directories that were still changing when their rounds ran out. They only receive missing entries after that.
     unsettled: BTreeSet<DirectoryId>,
+    /// The directories in `allow_inconsistent` from which a listed name has vanished in this round.
+    allowed_with_vanished_name: BTreeSet<DirectoryId>,
     /// The directories in which the last recheck has found missing entries.
     arrivals: Vec<DirectoryId>,
     /// The last round in which an old entry has gone missing while the neighbourhoods were judged apart, or 0.
@@ -114,6 +116,7 @@ impl Revisits {
             route: BTreeSet::new(),
             visited: BTreeSet::new(),
             unsettled: BTreeSet::new(),
+            allowed_with_vanished_name: BTreeSet::new(),
             arrivals: Vec::new(),
             last_unlinked_loss: 0,
             needs_recheck: false,
@@ -192,6 +195,14 @@ impl Revisits {
         }
     }
 
+    /// Has the next round look for the new name of an entry, if its directory need not settle. The policy accepts files
+    /// of different moments there, and not the loss of those that were renamed.
+    pub fn note_vanished_if_allowed(&mut self, id: DirectoryId, directory: &Path) {
+        if !self.matters_inside(directory) && !self.files.is_in_online_copy(directory) {
+            self.allowed_with_vanished_name.insert(id);
+        }
+    }
+
     /// Forgets a directory that has left the snapshot.
     pub fn forget(&mut self, id: DirectoryId) {
         self.active.remove(&id);
@@ -230,6 +241,10 @@ impl Revisits {
             self.needs_recheck = true;
         }
         self.judge(&activities);
+        let to_list_again = std::mem::take(&mut self.allowed_with_vanished_name);
+        if !self.schedule.has_run_out() {
+            self.pending.extend(to_list_again);
+        }
         self.pending.extend(requested.iter().filter_map(|path| self.tree.find(path)));
         self.phase = Phase::Deciding;
     }

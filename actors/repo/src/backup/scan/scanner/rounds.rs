@@ -123,9 +123,10 @@ impl SourceScanner {
     /// Gives the directory just entered its version from the previous round.
     pub(super) fn set_earlier_version(&mut self, earlier: Option<EarlierVersion>) {
         let Some(mut earlier) = earlier else { return };
-        earlier.only_gains_names |= self.stack.files().is_in_online_copy(self.stack.current_path());
-        // An online copy is read again only because its program has asked for that.
-        let is_verified = earlier.is_read_again && self.revisits.matters_inside(self.stack.current_path());
+        // An online copy or an allowed directory is read again only for its further names.
+        let must_settle = self.revisits.matters_inside(self.stack.current_path());
+        earlier.only_gains_names |= !must_settle;
+        let is_verified = earlier.is_read_again && must_settle;
         if let Some(frame) = self.stack.current_mut() {
             frame.visit.is_complete = is_verified;
             frame.earlier = Some(Box::new(earlier));

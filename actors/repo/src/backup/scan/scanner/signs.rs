@@ -74,6 +74,8 @@ impl SourceScanner {
             && let Some(frame) = self.stack.current_mut()
         {
             frame.visit.has_vanished_name = true;
+        } else if let Some(frame) = self.stack.current() {
+            self.revisits.note_vanished_if_allowed(frame.id, self.stack.current_path());
         }
     }
 
