@@ -32,7 +32,9 @@ pub async fn read(
     let client = caller.client()?;
     let is_isolated = !catch_up(context).await;
     let isolated_at = is_isolated.then(|| context.log.status().applied);
-    if is_isolated && call.needs.is_some_and(|snapshot| !has_snapshot(context, &client, &snapshot)) {
+    // The previous page of a listing may have come from an orchestrator that knows more.
+    let needs = if let ReplicaQuery::Snapshots(listing) = &call.query { listing.after } else { call.needs };
+    if is_isolated && needs.is_some_and(|snapshot| !has_snapshot(context, &client, &snapshot)) {
         return Err(not_caught_up());
     }
 
