@@ -26,6 +26,14 @@ impl Client {
         self.send_status_report().await
     }
 
+    /// Ends a recovery that has restored everything. Its report lets the next backup end an alarm.
+    #[env::boxed]
+    pub async fn finish_recovery(&self, recovery: UnfinishedRecovery) -> Result<(), Failure> {
+        let restored = recovery.used.into_iter().take(protocol::limits::SHARES_MAX).collect();
+        crate::state::FINISHED_RECOVERY.save(&self.env, (recovery.started, restored)).await?;
+        self.end_unfinished_recovery().await
+    }
+
     /// Ends the recovery, and reports that. It also forgets the progress in its destination.
     #[env::boxed]
     pub async fn end_unfinished_recovery(&self) -> Result<(), Failure> {

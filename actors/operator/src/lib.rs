@@ -49,7 +49,7 @@ use protocol::{
     crypto::sign::{self, Signed, Signer},
     failure::Failure,
     ids::{ClientId, ClusterId, PublicKey, TokenId},
-    record::{Orchestrator, Payload, Revocation},
+    record::{Lockout, Orchestrator, Payload, Record, RecoveryTerms, Revocation, Subject},
     replicated::{
         ClientAttest, Enrollment, Offer, SnapshotRecord, Tenure,
         audit::{Act, AuditEntry},
@@ -168,7 +168,39 @@ impl Operator {
     #[env::boxed]
     pub async fn revoke_client(&self, id: ClientId, reason: &str) -> Result<(), Failure> {
         let revocation = Revocation::new(id, reason).with_time(self.env.clock.now());
-        self.submit(vec![Payload::ClientRevocation(revocation)]).await
+        self.submit(vec![Payload::ClientRevocation(revocation.with_lockout(self.lockout(id).await?))]).await
+    }
+
+    /// The terms of those of these tokens that are recovery tokens.
+    #[env::boxed]
+    pub async fn recovery_terms(&self, tokens: &[TokenId]) -> Result<BTreeMap<TokenId, RecoveryTerms>, Failure> {
+        let records = self.authorized_records(self.records(Vec::new()).await?).await?;
+        Ok(tokens.iter().filter_map(|id| Some((*id, records.token(id)?.recovery?))).collect())
+    }
+
+    /// A client's last lockout.
+    #[env::boxed]
+    pub async fn lockout(&self, client: ClientId) -> Result<Option<Lockout>, Failure> {
+        Ok(self.revocation(client).await?.and_then(|revocation| revocation.lockout()))
+    }
+
+    async fn revocation(&self, client: ClientId) -> Result<Option<Revocation<ClientId>>, Failure> {
+        let subject = Subject::ClientRevocation(client);
+        let records = self.authorized_records(self.records(vec![subject]).await?).await?;
+        Ok(match records.winner(&subject).map(Record::payload) {
+            Some(Payload::ClientRevocation(revocation)) => Some(revocation.clone()),
+            _ => None,
+        })
+    }
+
+    /// Revokes a client's keys unless they are revoked already, and stores the facts of its lockout.
+    #[env::boxed]
+    pub async fn lock_out(&self, client: ClientId, lockout: Lockout, reason: &str) -> Result<(), Failure> {
+        let earlier = self.revocation(client).await?;
+        let revocation = earlier.filter(|earlier| earlier.last_revoked_certificate() >= lockout.certificate);
+        let revocation =
+            revocation.unwrap_or_else(|| Revocation::new(client, reason).through_certificate(lockout.certificate));
+        self.submit(vec![Payload::ClientRevocation(revocation.with_lockout(Some(lockout)))]).await
     }
 
     /// The times at which clients were permanently revoked. For a revocation that states none, it is that of
@@ -204,7 +236,7 @@ impl Operator {
     #[env::boxed]
     pub async fn revoke_keys(&self, client: &Enrollment, reason: &str) -> Result<(), Failure> {
         let revocation = Revocation::new(client.client, reason).through_certificate(client.certificate_number);
-        self.submit(vec![Payload::ClientRevocation(revocation)]).await
+        self.submit(vec![Payload::ClientRevocation(revocation.with_lockout(self.lockout(client.client).await?))]).await
     }
 
     /// The keys that a client has had, with their key rings.

@@ -93,9 +93,9 @@ mod window;
 pub use backup::{
     BackupCheckpoint, BackupOutcome, BackupRules, BackupRun, BackupStream, DefaultExclusions, DryRunEntry,
     DryRunListener, DryRunOutcome, EntrySource, FsSnapshotFiles, FsSnapshotPlan, ImportEntry, ImportKind,
-    ImportMetadata, ImportOrigin, NoPackJournal, PackJournal, ProtectedDirs, SkeletonShape, StoredPack,
-    SuspendedSizeEstimate, UnreadDataCounts, backup, begin_online_copies, dry_run, estimate_size, from_kopia_pattern,
-    is_unnamed_snapshot, measure_size,
+    ImportMetadata, ImportOrigin, NoPackJournal, PackJournal, ProtectedDirs, SET_ASIDE_SUFFIX, SkeletonShape,
+    StoredPack, SuspendedSizeEstimate, UnreadDataCounts, backup, begin_online_copies, dry_run, estimate_size,
+    from_kopia_pattern, is_unnamed_snapshot, measure_size,
 };
 pub use chunker::ChunkCutter;
 pub use contains::{PathSearch, search_path};

@@ -234,7 +234,13 @@ pub(super) async fn run_page(
     let session = if is_background(request.headers()) { Arc::default() } else { session };
     let page = PageContext::new(site, session, request.uri().path());
     request.extensions_mut().insert(page.clone());
-    let mut response = next.run(request).await;
+    let mut response = if request.method().is_safe() {
+        next.run(request).await
+    } else {
+        // A handler is dropped with its connection, which a proxy may cut. A change must not stop halfway.
+        let change = tokio::spawn(next.run(request));
+        change.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+    };
     match response.extensions_mut().remove::<PageError>() {
         Some(error) => error.render(page),
         None => response,

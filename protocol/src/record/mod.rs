@@ -41,7 +41,7 @@ pub use self::{
     keyset::{Admin, Keyset, NodeAddress, Orchestrator, is_address},
     location::{Location, LocationSettings, Slot},
     order::{Order, RestoreSource, Task},
-    payload::{Payload, Revocation},
+    payload::{Lockout, Payload, Revocation},
     person::{Person, Role, ServedPage},
     person_claim::PersonClaim,
     policy::{Layer, Policy, PolicyIndex, Selector, Setting, Value},

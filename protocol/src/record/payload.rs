@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
-    ids::{ClientId, TokenId},
+    ids::{ClientId, LeaseId, TokenId},
     time::UnixMillis,
 };
 
@@ -78,11 +78,41 @@ impl<Id> Revocation<Id> {
     }
 }
 
+/// The facts of a client's last lockout. Every later revocation of the client repeats them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lockout {
+    /// The number of the machine's key certificate.
+    pub certificate: u64,
+    /// The lease of its last snapshot.
+    pub through: Option<LeaseId>,
+    /// The last time at which it was good, if the admin has given one.
+    pub good_until: Option<UnixMillis>,
+    /// The generation of its domain. The lockout is unfinished until the domain has a later one.
+    pub generation: u32,
+    /// Whether its recovery kit is refused, so that a replacement needs a recovery token.
+    pub refuses_kit: bool,
+}
+
 impl Revocation<ClientId> {
+    /// The extension with the `Lockout`.
+    const LOCKOUT: u32 = 6;
     /// The extension with the number of the last revoked key certificate. A program that skips it revokes all.
     const THROUGH: u32 = 2;
     /// The extension with the time of the revocation by its author's clock.
     const AT: u32 = 4;
+
+    /// The same revocation, with the facts of a lockout if there are any.
+    pub fn with_lockout(mut self, lockout: Option<Lockout>) -> Self {
+        if let Some(lockout) = lockout {
+            self.more.set(Self::LOCKOUT, &lockout);
+        }
+        self
+    }
+
+    /// The client's last lockout.
+    pub fn lockout(&self) -> Option<Lockout> {
+        self.more.read(WHAT, Self::LOCKOUT).ok().flatten()
+    }
 
     /// The same revocation, with its time.
     pub fn with_time(mut self, at: UnixMillis) -> Self {

@@ -62,6 +62,8 @@ kinds! {
     Held = "held",
     /// A change of the policy has excluded nearly all of a machine's data.
     MostlyExcluded = "mostly_excluded",
+    /// A lockout has revoked a machine's keys, and has not replaced the domain's secret.
+    UnfinishedLockout = "unfinished_lockout",
     /// A machine's recovery has not restored all of its files yet.
     Recovering = "recovering",
     /// The scheduled backup is overdue, and later snapshots were made by hand.

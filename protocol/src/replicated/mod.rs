@@ -8,6 +8,7 @@ pub mod audit;
 pub mod cluster_version;
 pub mod ledger;
 
+mod alarm;
 mod alert;
 mod attest;
 mod checks;
@@ -33,6 +34,7 @@ mod torn;
 mod waiting_disks;
 
 pub use self::{
+    alarm::{AlarmMark, LossKind},
     alert::{Alert, AlertChange, Condition, HealthIssue, Severity},
     attest::{Attest, ClientAttest, IncompleteSnapshot},
     checks::{CheckScope, PassedCheck, ShareRead},

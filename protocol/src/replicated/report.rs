@@ -92,6 +92,9 @@ pub struct ClientReport {
     /// The new disks and folders that do not fit its storage.
     #[tag(110)]
     pub waiting_disks: Option<WaitingDisks>,
+    /// The start of its last finished recovery, and the snapshots that this has restored.
+    #[tag(112)]
+    pub finished_recovery: Option<(UnixMillis, Vec<SnapshotId>)>,
     /// The other extensions.
     pub more: Extensions,
 }
@@ -201,6 +204,8 @@ impl Cause {
     pub const STORAGE_FULL: Self = Self(27);
     /// An order to restore was refused, because the self-test has not passed on the machine.
     pub const NOT_SELF_TESTED: Self = Self(41);
+    /// An order to restore the newest files was refused, because they are from after an alarm.
+    pub const AFTER_ALARM: Self = Self(42);
 }
 
 #[cfg(test)]

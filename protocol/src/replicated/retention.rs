@@ -217,11 +217,26 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// The losses against earlier snapshots, the predecessor first. It leaves out the entries that `add_amount` has
-    /// appended.
+    /// The lowest reserved value of `Loss::base`.
+    const RETURN_BASE: u64 = u64::MAX - 2;
+    /// The most losses that have a reserved base.
+    pub const RESERVED_LOSSES_MAX: usize = 3;
+
+    /// The losses against earlier snapshots, the predecessor first. It leaves out the entries with a reserved
+    /// base.
     pub fn snapshot_losses(&self) -> &[Loss] {
-        let count = self.losses.iter().take_while(|loss| loss.base < Measure::WipedChunks.reserved_base()).count();
+        let count = self.losses.iter().take_while(|loss| loss.base < Self::RETURN_BASE).count();
         &self.losses[..count]
+    }
+
+    /// The sequence number of the last good snapshot before an alarm, if this one has its data again.
+    pub fn returns_to(&self) -> Option<u64> {
+        self.losses.iter().find(|loss| loss.base == Self::RETURN_BASE).map(|loss| loss.size.chunks)
+    }
+
+    /// Records the value of [`Self::returns_to`], after the other losses.
+    pub fn add_return(&mut self, sequence: u64) {
+        self.losses.push(Loss { base: Self::RETURN_BASE, size: TreeSize { chunks: sequence, bytes: 0 } });
     }
 
     /// The recorded amount of a measure, which is zero unless it was notable.

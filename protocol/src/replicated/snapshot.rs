@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Findings;
+use super::{AlarmMark, Findings};
 use crate::{
     codec::extensions::Extensions,
     format::commit::CommitFacts,
@@ -38,7 +38,7 @@ impl SnapshotRecord {
     pub const PINNED: u32 = 2;
     /// The extension that marks an imported snapshot and holds its original time.
     const IMPORTED: u32 = 4;
-    /// The extension, empty, that a snapshot which a hold keeps has in the answer to `ListSnapshots`.
+    /// The extension, empty, that the last snapshot of a series before a loss has in the answer to `ListSnapshots`.
     pub const HELD: u32 = 60;
     /// The extension, empty, that a snapshot has in that answer if an admin has released the holds that it causes.
     pub const LOSS_CONFIRMED: u32 = 62;
@@ -50,8 +50,14 @@ impl SnapshotRecord {
     pub const PIN_REQUESTED: u32 = 68;
     /// The extension, empty, that a held snapshot also has if the later ones lack only a source, a disk or excluded files.
     pub const HELD_FOR_GAP: u32 = 74;
-    /// The extension, empty, that a listed snapshot has if an open hold shows that it is from after a loss.
+    /// The extension, empty, that a listed snapshot has if it is no part of the last good state.
     pub const AFTER_LOSS: u32 = 76;
+    /// The extension, empty, that a listed snapshot has if an open alarm or a lockout holds it.
+    pub const HELD_BY_ALARM: u32 = 110;
+    /// The extension that holds the `AlarmMark` of a listed snapshot.
+    const ALARM: u32 = 112;
+    /// The extension, empty, that a listed snapshot has unless it still has to be examined for a loss.
+    pub const EXAMINED: u32 = 114;
 
     /// The sequence number of the snapshot that an admin has declared this one to replace.
     pub fn replaces(&self) -> Option<u64> {
@@ -61,17 +67,6 @@ impl SnapshotRecord {
     /// Records that this snapshot replaces the one with that sequence number.
     pub fn set_replaces(&mut self, sequence: u64) {
         self.more.set(Self::REPLACES, &sequence);
-    }
-
-    /// Gives a listed replacement the findings of its listed original, and the confirmation of its losses.
-    pub fn inherit_verdicts(&mut self, original: &Self) {
-        self.set_findings(&original.findings());
-        if original.is_loss_confirmed() {
-            self.more.set(Self::LOSS_CONFIRMED, &());
-        }
-        if original.more.get(Self::AFTER_LOSS).is_some() {
-            self.more.set(Self::AFTER_LOSS, &());
-        }
     }
 
     /// Whether this can be the result of rewriting `original`: a later import with its series and its time.
@@ -95,14 +90,24 @@ impl SnapshotRecord {
         self.more.set(Self::FINDINGS, findings);
     }
 
-    /// Whether a listed snapshot looks attacked, and no admin has confirmed that its changes were intended.
-    pub fn looks_attacked(&self) -> bool {
-        self.findings().looks_attacked && !self.is_loss_confirmed()
-    }
-
     /// Whether a listed snapshot may have the effects of an attack, so that no advice may lead to it.
     pub fn is_after_loss(&self) -> bool {
-        self.looks_attacked() || self.more.get(Self::AFTER_LOSS).is_some()
+        self.more.get(Self::AFTER_LOSS).is_some()
+    }
+
+    /// The alarm that a listed snapshot comes after.
+    pub fn alarm(&self) -> Option<AlarmMark> {
+        self.more.read("snapshot", Self::ALARM).ok().flatten()
+    }
+
+    /// Marks a listed snapshot as one that comes after an alarm.
+    pub fn set_alarm(&mut self, mark: &AlarmMark) {
+        self.more.set(Self::ALARM, mark);
+    }
+
+    /// Whether a listed snapshot has all the marks that its losses call for.
+    pub fn is_examined(&self) -> bool {
+        self.more.get(Self::EXAMINED).is_some()
     }
 
     /// The original time of the backup, if it was imported from elsewhere.
@@ -129,12 +134,17 @@ impl SnapshotRecord {
 
     /// Whether the orchestrator that listed it said that a hold keeps it.
     pub fn is_held(&self) -> bool {
+        self.is_before_loss() || self.more.get(Self::HELD_BY_ALARM).is_some()
+    }
+
+    /// Whether it is held as the last snapshot of its series with data, a source or a disk that later ones lack.
+    pub fn is_before_loss(&self) -> bool {
         self.more.get(Self::HELD).is_some()
     }
 
-    /// Whether it is held because files were lost or replaced after it.
-    pub fn is_held_for_loss(&self) -> bool {
-        self.is_held() && self.more.get(Self::HELD_FOR_GAP).is_none()
+    /// Whether the later snapshots of its series lack one of its sources or disks, or nearly all of it is excluded now.
+    pub fn is_before_gap(&self) -> bool {
+        self.more.get(Self::HELD_FOR_GAP).is_some()
     }
 
     /// Whether the orchestrator that listed it said that an admin has confirmed the loss of any data that it lacks.
@@ -205,20 +215,6 @@ mod tests {
             change(&mut replacement);
             assert!(!import(TAKEN_AT).may_replace(&original), "change {number} of the original");
             assert!(!replacement.may_replace(&backup(1)), "change {number} of the replacement");
-        }
-    }
-
-    #[test]
-    fn replacement_looks_attacked_unless_the_loss_of_its_original_is_confirmed() {
-        for is_confirmed in [false, true] {
-            let mut original = backup(1);
-            original.set_findings(&Findings { excluded: None, looks_attacked: true });
-            if is_confirmed {
-                original.more.set(SnapshotRecord::LOSS_CONFIRMED, &());
-            }
-            let mut replacement = import(TAKEN_AT);
-            replacement.inherit_verdicts(&original);
-            assert_eq!(replacement.looks_attacked(), !is_confirmed);
         }
     }
 }

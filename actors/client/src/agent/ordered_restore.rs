@@ -10,7 +10,7 @@
 use std::{io, sync::Arc};
 
 use control::{
-    orders::{check_restore_path, restore_directory_name},
+    orders::{check_restore_path, ordered_snapshot, restore_directory_name},
     snapshots::{NoMatch, SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef},
 };
 use env::{
@@ -22,7 +22,7 @@ use protocol::{
     format::tree::Entry,
     path::{OsStr, OsStrExt as _, Path, PathBuf},
     record::Order,
-    replicated::{Cause, SnapshotRecord},
+    replicated::Cause,
 };
 use repo::{CancellationToken, RepoError};
 
@@ -32,7 +32,7 @@ use crate::{
     folder_grant::{DEFAULT_RESTORE_DIR, FolderGrant},
     runs::FinishedRun,
     self_test,
-    snapshots::{FolderReach, FolderSearch, SelectError, SelectedSnapshot, SelectionScope, select},
+    snapshots::{FolderReach, FolderSearch, SelectError, SelectedSnapshot, SelectionScope, examined_snapshots, select},
 };
 
 /// The mode of a restore directory that the agent creates: users can reach their subdirectories.
@@ -108,19 +108,26 @@ impl Client {
             ));
         }
         check_restore_path(&path).map_err(|why| OrderFailure(Cause::PATH_NOT_FOUND, why))?;
-        let reference: SnapshotRef = source.snapshot.as_str().into();
+        let (reference, chosen_moment) = ordered_snapshot(&source);
+        let needs_choice = chosen_moment.is_none() && !matches!(reference, SnapshotRef::IdPrefix(_));
+        let filter = &SnapshotFilter { chosen_moment, ..SnapshotFilter::default() };
         let reach = match reference {
             SnapshotRef::Latest => FolderReach::Latest,
             SnapshotRef::BeforeLatest(_) => FolderReach::ItsMoment,
             SnapshotRef::IdPrefix(_) => FolderReach::Completed,
         };
         self.record_presence(&self.env.host.name()).await;
-        let records = self.snapshots().await.map_err(RepoError::from)?;
-        let (snapshot, is_directory) = self.select_for_order(&records, reference, &path).await?;
+        let records = examined_snapshots(self).await.map_err(RepoError::from)?;
+        let scope = SelectionScope::of(&records).with_filter(filter.clone());
+        let (SelectedSnapshot { snapshot, mut cautions, .. }, is_directory) =
+            self.select_for_order(&scope, reference, &path).await?;
         let folders = std::slice::from_ref(&path);
-        let filter = &SnapshotFilter::default();
         let parts = FolderSearch { records: &records, filter, selected: &snapshot, folders, reach }.run(self).await;
-        log_losses(&parts.cautions);
+        cautions.extend_from_slice(&parts.cautions);
+        log_losses(&cautions);
+        if needs_choice && cautions.iter().any(|caution| caution.alarming_loss().is_some()) {
+            return Err(OrderFailure(Cause::AFTER_ALARM, "nothing was restored".into()));
+        }
 
         let env = self.env.clone();
         let subdirectory = restore_dir.join(restore_directory_name(order));
@@ -163,14 +170,12 @@ impl Client {
     /// Selects the snapshot, and finds out whether the path is a directory in it.
     async fn select_for_order(
         &mut self,
-        records: &[SnapshotRecord],
+        scope: &SelectionScope<'_>,
         snapshot: SnapshotRef,
         path: &Path,
-    ) -> Result<(SnapshotRecord, bool), OrderFailure> {
+    ) -> Result<(SelectedSnapshot, bool), OrderFailure> {
         let address = SnapshotAddress { snapshot, path: Some(path.into()) };
-        let SelectedSnapshot { snapshot, cautions, .. } =
-            Box::pin(select(self, &SelectionScope::of(records), &address, &[])).await?;
-        log_losses(&cautions);
+        let selected = Box::pin(select(self, scope, &address, &[])).await?;
 
         // Listing a directory yields its entries; listing anything else yields the path itself.
         let mut is_directory = true;
@@ -178,8 +183,8 @@ impl Client {
             is_directory = listed != path;
             false
         };
-        match self.ls(&snapshot, path.into(), false, &mut visit).await {
-            Ok(()) => Ok((snapshot, is_directory)),
+        match self.ls(&selected.snapshot, path.into(), false, &mut visit).await {
+            Ok(()) => Ok((selected, is_directory)),
             Err(error) if matches!(error.kind, repo::RepoErrorKind::NotFound | repo::RepoErrorKind::Invalid) => {
                 Err(OrderFailure(Cause::PATH_NOT_FOUND, error.full_message()))
             }
@@ -191,10 +196,11 @@ impl Client {
 /// The answer to an order has no text, so only the machine's log can name the snapshots that have more data.
 fn log_losses(cautions: &[SnapshotCaution]) {
     for loss in cautions.iter().filter_map(SnapshotCaution::loss) {
+        let earlier =
+            loss.earlier_id().map_or_else(|| "an earlier one".to_owned(), |id| format!("snapshot {}", id.short()));
         tracing::warn!(
-            "the ordered restore reads snapshot {}, which may lack files that snapshot {} has",
-            loss.later.short(),
-            loss.earlier.id.short()
+            "the ordered restore reads snapshot {}, which may lack files that {earlier} has",
+            loss.later.short()
         );
     }
 }

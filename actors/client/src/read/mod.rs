@@ -137,10 +137,6 @@ pub trait SnapshotReader: Send + Sync {
     fn has_clone(&self) -> bool {
         false
     }
-    /// Whether `snapshots` marks those that a hold keeps, which only orchestrators know.
-    fn knows_holds(&self) -> bool {
-        true
-    }
     /// The attestation results. Empty without orchestrators.
     async fn attests(&self) -> Vec<ClientAttest> {
         Vec::new()

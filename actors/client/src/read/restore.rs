@@ -29,7 +29,8 @@ impl PreparedRestore {
         cancel: CancellationToken,
     ) -> Result<Self, RepoError> {
         // Ransomware can keep the size and the time of a file that it encrypts.
-        if request.options.overwrite == OverwritePolicy::IfChanged && request.snapshot.is_held_for_loss() {
+        let is_before_alarm = request.snapshot.is_held() && !request.snapshot.is_before_gap();
+        if request.options.overwrite == OverwritePolicy::IfChanged && is_before_alarm {
             request.options.overwrite = OverwritePolicy::IfContentChanged;
         }
 

@@ -49,6 +49,7 @@ pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> Clien
         policy_loss: last_policy.loss(),
         restore_order_refusal: Some(restore_order_refusal(env)),
         waiting_disks: FoundSources::load(env).undecided(followed.map(|current| &current.layers)),
+        finished_recovery: state::FINISHED_RECOVERY.load(&*env.disk),
         ..ClientReport::default()
     };
     let report = report

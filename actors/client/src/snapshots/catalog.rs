@@ -7,11 +7,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::{Deref, DerefMut},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
-use control::snapshots::{SnapshotAddress, SnapshotFilter};
+use control::snapshots::{Moment, SnapshotAddress, SnapshotFilter};
 use env::Clock;
 use protocol::{
     failure::Failure,
@@ -24,7 +24,8 @@ use repo::{CancellationToken, DamagedObjects, RepoError, RepoErrorKind, RestoreO
 use tokio::sync::MappedMutexGuard;
 
 use super::{
-    ListedSnapshot, SelectError, SelectedSnapshot, SelectionScope, SnapshotOverview, list, overview::overview, select,
+    ListedSnapshot, SelectError, SelectedSnapshot, SelectionScope, SnapshotOverview, examined_snapshots, list,
+    overview::overview, select,
 };
 use crate::{DownloadLimit, RestoreRequest, SnapshotReader, read::PreparedRestore};
 
@@ -40,6 +41,8 @@ pub struct SnapshotCatalog {
     /// `None` after [`SnapshotCatalog::close`]. A view reads trees and files without this lock.
     reader: tokio::sync::Mutex<Option<BoxedReader>>,
     filter: SnapshotFilter,
+    /// The same filter with the moment that a person has chosen since.
+    answered_filter: OnceLock<SnapshotFilter>,
     clock: Arc<dyn Clock>,
     state: Mutex<CatalogState>,
 }
@@ -102,7 +105,8 @@ impl CatalogState {
 impl SnapshotCatalog {
     /// A catalog of the snapshots that match `filter`. It is empty until the first [`SnapshotCatalog::refresh`].
     pub fn new(reader: Box<dyn SnapshotReader>, filter: SnapshotFilter, clock: Arc<dyn Clock>) -> Self {
-        Self { reader: tokio::sync::Mutex::new(Some(BoxedReader(reader))), filter, clock, state: Mutex::default() }
+        let reader = tokio::sync::Mutex::new(Some(BoxedReader(reader)));
+        Self { reader, filter, answered_filter: OnceLock::new(), clock, state: Mutex::default() }
     }
 
     /// Lists the snapshots again. If that fails, the previous listing stays in use.
@@ -111,9 +115,9 @@ impl SnapshotCatalog {
     #[env::boxed]
     pub async fn refresh(&self) -> Result<SnapshotListing, RepoError> {
         let mut reader = self.lock_reader().await?;
-        let records = reader.snapshots().await?;
+        let records = examined_snapshots(&mut **reader).await?;
         let uncommitted = reader.uncommitted();
-        let listing: SnapshotListing = list(&mut **reader, &records, &uncommitted, &self.filter).await?.into();
+        let listing: SnapshotListing = list(&mut **reader, &records, &uncommitted, self.filter()).await?.into();
         let ids = |listing: &SnapshotListing| listing.iter().map(|entry| entry.record.id).collect::<BTreeSet<_>>();
         let listed = ids(&listing);
         let mut state = self.state();
@@ -140,22 +144,27 @@ impl SnapshotCatalog {
 
     /// The conditions on the listed snapshots and on `latest`.
     pub fn filter(&self) -> &SnapshotFilter {
-        &self.filter
+        self.answered_filter.get().unwrap_or(&self.filter)
+    }
+
+    /// Adds a moment to the filter. Only the first call counts.
+    pub fn choose_moment(&self, moment: Moment) {
+        self.answered_filter.get_or_init(|| SnapshotFilter { chosen_moment: Some(moment), ..self.filter.clone() });
     }
 
     /// The records of all snapshots, oldest first, whether they match the filter or not. No manifest is read.
     #[env::boxed]
     pub async fn records(&self) -> Result<Arc<[SnapshotRecord]>, RepoError> {
-        let reader = self.lock_reader().await?;
-        self.records_from(&**reader).await
+        let mut reader = self.lock_reader().await?;
+        self.records_from(&mut **reader).await
     }
 
-    async fn records_from(&self, reader: &dyn SnapshotReader) -> Result<Arc<[SnapshotRecord]>, RepoError> {
+    async fn records_from(&self, reader: &mut dyn SnapshotReader) -> Result<Arc<[SnapshotRecord]>, RepoError> {
         let cached = self.state().records.clone();
         if let Some(records) = cached {
             return Ok(records);
         }
-        let records = reader.snapshots().await?;
+        let records = examined_snapshots(reader).await?;
         Ok(self.state().records.insert(records.into()).clone())
     }
 
@@ -163,7 +172,7 @@ impl SnapshotCatalog {
     #[env::boxed]
     pub async fn select(&self, address: &SnapshotAddress, paths: &[PathBuf]) -> Result<SelectedSnapshot, SelectError> {
         let mut reader = self.lock_reader().await.map_err(SelectError::Access)?;
-        let records = self.records_from(&**reader).await.map_err(SelectError::Access)?;
+        let records = self.records_from(&mut **reader).await.map_err(SelectError::Access)?;
         let listing = self.snapshots();
         let scope = self.scope(&records, &listing);
         Box::pin(select(&mut **reader, &scope, address, paths)).await
@@ -173,18 +182,14 @@ impl SnapshotCatalog {
     #[env::boxed]
     pub async fn overview(&self, focus: Option<&Path>) -> Result<SnapshotOverview, RepoError> {
         let mut reader = self.lock_reader().await?;
-        let records = self.records_from(&**reader).await?;
+        let records = self.records_from(&mut **reader).await?;
         let listing = self.snapshots();
         let scope = self.scope(&records, &listing);
         Ok(Box::pin(overview(&mut **reader, &scope, focus)).await)
     }
 
     fn scope<'a>(&self, records: &'a [SnapshotRecord], listing: &'a [ListedSnapshot]) -> SelectionScope<'a> {
-        let mut scope = SelectionScope::of(records).with_filter(self.filter.clone()).with_listing(listing);
-        let state = self.state();
-        let current = state.groups.iter().filter(|group| !group.is_behind);
-        scope.views = current.map(|group| (group.representative.clone(), group.view.clone())).collect();
-        scope
+        SelectionScope::of(records).with_filter(self.filter().clone()).with_listing(listing)
     }
 
     /// The view that reads a snapshot.

@@ -153,7 +153,7 @@ impl FolderSearch<'_> {
         state: &mut FolderState,
     ) -> Result<(), RepoError> {
         let selected = reader.show(self.selected).await?;
-        state.folders = self.stored_folders(reader, &selected, &candidates).await?;
+        state.folders = self.stored_folders(reader, &selected).await?;
         let sources = PathRegion::of(repo::sources(&selected));
         let mut wanted = PathRegion::of(state.folders.clone());
         if self.reach == FolderReach::Completed {
@@ -171,10 +171,11 @@ impl FolderSearch<'_> {
 
         let roots: Vec<PathBuf> = wanted.roots().map(PathBuf::from).collect();
         // The advice for a hold promises the held job's files, also if that job waits for a disk.
-        let held = candidates.iter().filter(|record| self.filter.is_last_good && record.is_held_for_loss());
+        let held = candidates
+            .iter()
+            .filter(|record| state.moment == Moment::LastGood && record.is_before_loss() && !record.is_before_gap());
         let requested_jobs = held.chain([self.selected]).filter_map(|record| record.commit.series.job()).collect();
-        let is_first_chosen = self.reach == FolderReach::Completed;
-        let search = StateSearch { newest_first: &candidates, is_first_chosen, requested_jobs, folders: Some(&roots) };
+        let search = StateSearch { newest_first: &candidates, requested_jobs, folders: Some(&roots) };
         let found = search.run(reader).await?;
         for (record, error) in found.unreadable {
             let is_superseded = covers_all && is_older(&record) && is_same_job(&record, self.selected);
@@ -200,24 +201,18 @@ impl FolderSearch<'_> {
         Ok(())
     }
 
-    /// The folders as the selected snapshot spells them. A single file needs no search, unless a held snapshot may
-    /// have a better version.
+    /// The folders as the selected snapshot spells them. A single file needs no search.
     async fn stored_folders(
         &self,
         reader: &mut dyn SnapshotReader,
         selected: &Snapshot,
-        candidates: &[SnapshotRecord],
     ) -> Result<Vec<PathBuf>, RepoError> {
         let view = view_of(reader, self.selected).await?;
         let mut folders = Vec::new();
         for folder in self.folders {
             folders.push(Box::pin(repo::stored_spelling(&view, selected, folder)).await?);
         }
-        let newest_of_series = Moment::Now.newest_of_each_series(candidates.iter().rev());
-        let is_other_held = newest_of_series.iter().any(|other| other.id != selected.id && other.is_held_for_loss());
-        if let [only] = &folders[..]
-            && !is_other_held
-        {
+        if let [only] = &folders[..] {
             match view.require_entry(selected, only).await {
                 Ok(entry) if matches!(entry.what, EntryContent::Directory { .. }) => {}
                 Err(error) if error.kind == RepoErrorKind::Retry => return Err(error),

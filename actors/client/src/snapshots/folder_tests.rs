@@ -139,21 +139,6 @@ async fn restored_from(history: &mut History, folder: &str, filter: &SnapshotFil
 }
 
 #[tokio::test]
-async fn held_snapshot_wins_over_a_newer_one_of_the_job_around_it() {
-    use OverwritePolicy::Always;
-    let mut history = History::with_files(&["/home/docs/file", "/home/work/file"]);
-    history.back_up_in(series(1, "work"), true, &["/home/work"]).await;
-    history.back_up_in(series(1, "work"), true, &["/home/work"]).await;
-    history.back_up_in(series(1, "main"), true, &["/home"]).await;
-    history.listed[0].more.set(SnapshotRecord::HELD, &());
-
-    let last_good = SnapshotFilter { is_last_good: true, ..SnapshotFilter::default() };
-    assert_eq!(restored_from(&mut history, "/home", &last_good).await, [(2, Always), (0, Always)]);
-    assert_eq!(restored_from(&mut history, "/home/work/file", &last_good).await, [(0, Always)]);
-    assert_eq!(restored_from(&mut history, "/home", &SnapshotFilter::default()).await, [(2, Always)]);
-}
-
-#[tokio::test]
 async fn older_snapshot_of_the_same_job_replaces_no_file() {
     let mut history = History::with_files(&["/home/docs/file", "/home/old/file"]);
     history.back_up_in(series(1, "main"), true, &["/home/old"]).await;

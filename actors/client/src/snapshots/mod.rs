@@ -7,6 +7,7 @@
 mod catalog;
 mod cautions;
 mod emptied;
+mod examine;
 mod find;
 mod folder;
 mod jobs;
@@ -25,10 +26,12 @@ mod unlisted;
 pub use self::{
     catalog::{SnapshotCatalog, SnapshotListing},
     emptied::newest_with_files,
+    examine::examined_snapshots,
     find::{SearchResults, UnsearchedPath, find, versions},
     folder::{FolderReach, FolderSearch, FolderState},
     jobs::{job_of, jobs_instead_of, jobs_without_snapshot, listed_job_names, read_job_names},
     list::{ListedSnapshot, list},
+    losses::loss_since_last_good,
     overview::SnapshotOverview,
     predecessor::predecessor,
     scope::SelectionScope,

@@ -57,12 +57,8 @@ pub(super) async fn overview(
     let mut reported_earlier = BTreeSet::new();
     for snapshot in newest {
         let mut loss_cautions = Box::pin(losses::find_cautions(reader, scope, snapshot, path)).await;
-        loss_cautions.retain(|caution| caution.loss().is_none_or(|loss| reported_earlier.insert(loss.earlier.id)));
+        loss_cautions.retain(|caution| caution.loss().is_none_or(|loss| reported_earlier.insert(loss.earlier_id())));
         cautions.extend(loss_cautions);
-        // Each further series would wait for the same outage.
-        if matches!(cautions.last(), Some(SnapshotCaution::Uncompared { .. })) {
-            break;
-        }
     }
     SnapshotOverview { latest: latest.map(|snapshot| snapshot.id), cautions, is_outdated }
 }

@@ -1,13 +1,10 @@
 //! The snapshots among which a selection is made.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-};
+use std::{collections::BTreeMap, sync::OnceLock};
 
 use control::snapshots::SnapshotFilter;
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
-use repo::{RepoError, Snapshot, SnapshotView};
+use repo::{RepoError, Snapshot};
 
 use super::ListedSnapshot;
 use crate::SnapshotReader;
@@ -17,21 +14,13 @@ pub struct SelectionScope<'a> {
     pub(super) snapshots: &'a [SnapshotRecord],
     pub(super) filter: SnapshotFilter,
     listed: BTreeMap<SnapshotId, &'a ListedSnapshot>,
-    /// Views that are already open, each with one of the snapshots that it reads.
-    pub(super) views: Vec<(SnapshotRecord, Arc<SnapshotView>)>,
     own: OnceLock<Vec<&'a SnapshotRecord>>,
 }
 
 impl<'a> SelectionScope<'a> {
     /// All of these snapshots.
     pub fn of(snapshots: &'a [SnapshotRecord]) -> Self {
-        Self {
-            snapshots,
-            filter: SnapshotFilter::default(),
-            listed: BTreeMap::new(),
-            views: Vec::new(),
-            own: OnceLock::new(),
-        }
+        Self { snapshots, filter: SnapshotFilter::default(), listed: BTreeMap::new(), own: OnceLock::new() }
     }
 
     /// Narrows the meaning of `latest`. An id is selected whether it matches or not.

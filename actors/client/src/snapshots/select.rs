@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use control::snapshots::{
-    NoMatch, SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef, find_by_prefix, find_forgotten,
+    Moment, NoMatch, SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef, find_by_prefix, find_forgotten,
     in_time_order, is_same_job, latest_candidates,
 };
 use protocol::{
@@ -66,7 +66,7 @@ pub async fn select(
     let is_bare = paths.is_empty() && !is_by_id;
     let mut own = scope.own_snapshots(reader);
     // The whole machine has a state even at a moment at which `main` has no snapshot.
-    if address.path.is_some() || scope.filter.is_last_good {
+    if address.path.is_some() || scope.filter.moment() == Moment::LastGood {
         own = scope.filter.moment().snapshots(own);
     }
     let filter = if is_bare { scope.filter.for_bare_latest(&own) } else { scope.filter.clone() };

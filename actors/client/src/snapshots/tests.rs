@@ -1,7 +1,7 @@
 //! Tests of selection and listing, with a reader that has records and no storage.
 
 use control::snapshots::{
-    DataState, NoMatch, SnapshotAddress, SnapshotCaution, SnapshotFilter, UnlistedSnapshot, UnreadableReason,
+    DataState, Moment, NoMatch, SnapshotAddress, SnapshotCaution, SnapshotFilter, UnlistedSnapshot, UnreadableReason,
 };
 use protocol::{
     failure::Failure,
@@ -192,7 +192,8 @@ async fn latest_counts_back_among_the_snapshots_that_match() {
         "{found:?}"
     );
 
-    let until = |time| SnapshotFilter { until: Some(UnixMillis(time)), ..SnapshotFilter::default() };
+    let until =
+        |time| SnapshotFilter { chosen_moment: Some(Moment::At(UnixMillis(time))), ..SnapshotFilter::default() };
     assert_eq!(resolve_with(FakeReader::default(), "latest", until(1)).await.0.unwrap(), id(1));
     let (found, _) = resolve_with(FakeReader::default(), "latest", until(0)).await;
     assert!(matches!(found, Err(SelectError::NoMatch(NoMatch::FilteredOut))), "{found:?}");
@@ -220,18 +221,6 @@ async fn imports_are_ordered_by_their_original_time_and_others_by_their_commits(
 }
 
 #[tokio::test]
-async fn search_for_losses_leaves_out_other_repositories() {
-    let mut all = [snapshot(1), snapshot(2)];
-    all[0].more.set(SnapshotRecord::HELD, &());
-    assert_eq!(
-        losses::find_cautions(&mut FakeReader::default(), &SelectionScope::of(&all), &all[1], None).await.len(),
-        1
-    );
-    all[0].repository = RepositoryId([2; 16]);
-    assert_eq!(losses::find_cautions(&mut FakeReader::default(), &SelectionScope::of(&all), &all[1], None).await, []);
-}
-
-#[tokio::test]
 async fn latest_is_outdated_only_by_a_snapshot_that_it_could_have_meant() {
     let damaged =
         |number| UnlistedSnapshot { record: None, ..UnlistedSnapshot::of(snapshot(number), UnreadableReason::Damaged) };
@@ -253,8 +242,8 @@ async fn latest_is_outdated_only_by_a_snapshot_that_it_could_have_meant() {
         (uncopied(partial), "latest", None, false),
         (uncopied(old_import), "latest", None, false),
     ] {
-        let scope =
-            SelectionScope::of(&all).with_filter(SnapshotFilter { until: until.map(UnixMillis), ..Default::default() });
+        let scope = SelectionScope::of(&all)
+            .with_filter(SnapshotFilter { chosen_moment: until.map(UnixMillis).map(Moment::At), ..Default::default() });
         let mut reader = FakeReader { unlisted: vec![unlisted], ..FakeReader::default() };
         let selection = select(&mut reader, &scope, &SnapshotAddress::parse(address), &[]).await.unwrap();
         assert_eq!(selection.is_outdated, is_outdated, "{address} until {until:?} with {:?}", reader.unlisted);

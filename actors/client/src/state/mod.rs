@@ -287,6 +287,10 @@ declare! {
         "an unfinished recovery is no longer reported, and chooses its snapshots anew",
     );
 
+    /// The start of the last finished recovery, and the snapshots that it has restored.
+    pub(crate) static FINISHED_RECOVERY: StateFile<(UnixMillis, Vec<protocol::ids::SnapshotId>)> =
+        StateFile::new("recovered", Unlocked, Discard, "an alarm from before the recovery may stay until it is released");
+
     // These have formats of their own, so the modules that read them carry out the response.
 
     /// The `ClientProfile`, under `PROFILE_LOCK`.

@@ -59,6 +59,8 @@ pub enum Cure<'a> {
     ListSnapshots(&'a str),
     /// Ends a machine's holds in the series of a snapshot.
     ReleaseHolds(&'a str, &'a str),
+    /// Previews the release of all holds of a client.
+    ReleaseAllHolds(&'a str),
     /// Forgets a snapshot of a machine.
     Forget(&'a str),
     /// Does so without the grace period.
@@ -81,6 +83,8 @@ pub enum Cure<'a> {
     Restore(&'a str),
     /// Restores the last good state of all jobs into a new directory.
     RestoreLastGood,
+    /// Restores the last good state on a replacement.
+    RecoverLastGood,
     /// Shows the problems of the newest snapshot.
     ShowLatest,
     /// Lists what a backup would leave out.
@@ -218,6 +222,8 @@ impl Cure<'_> {
             Self::RecoveryToken => "nuthatch token create --recover NAME".into(),
             Self::Restore(snapshot) => format!("nuthatch restore {} restored", word(snapshot)),
             Self::RestoreLastGood => "nuthatch restore latest restored --at last-good".into(),
+            Self::RecoverLastGood => "nuthatch recover --at last-good".into(),
+            Self::ReleaseAllHolds(client) => format!("nuthatch snapshot release-holds {}", word(client)),
             Self::ShowLatest => "nuthatch snapshot show latest".into(),
             Self::DryRun => "nuthatch backup --dry-run".into(),
             Self::Verify => "nuthatch verify".into(),

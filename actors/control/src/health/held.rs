@@ -1,117 +1,151 @@
-//! The health issues of a client whose snapshots are held.
+//! The health issues of a machine's alarms and holds, and the time of its last good backup.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::{job::JobId, limits, replicated::HealthIssue, time::UnixMillis};
-
-use super::{
-    MachineFacts,
-    summaries::{HeldSnapshot, HeldSnapshots},
+use protocol::{
+    ids::{ClientId, SnapshotId},
+    job::JobId,
+    limits,
+    replicated::{HealthIssue, LossKind},
+    time::UnixMillis,
 };
+
+use super::MachineFacts;
 use crate::{
-    Ledger,
-    problem::machines::{self, HoldDetails, HoldRestore},
-    retention::KeepReason,
-    snapshots::JobNames,
+    Ledger, RecordSet,
+    problem::machines::{self, AlarmDetails},
+    retention::{ClientHolds, KeepReason},
+    snapshots::{Alarm, JobNames},
 };
+
+/// The holds of a client.
+#[derive(Debug, Default)]
+pub(crate) struct HeldSnapshots {
+    /// The last snapshots before losses, oldest first.
+    pub held: Vec<HeldSnapshot>,
+    /// The cause and the last good moment of each open alarm, the proposed one first.
+    alarms: Vec<(LossKind, UnixMillis)>,
+    /// The jobs that still lack the data of an alarm.
+    alarmed_jobs: BTreeSet<Option<JobId>>,
+    /// For each job whose newest intact snapshot is from an alarm that has ended, the time of its last good one.
+    before_ended_alarm: BTreeMap<Option<JobId>, UnixMillis>,
+}
+
+/// The last snapshot of a series before a loss.
+#[derive(Debug, Clone)]
+pub(crate) struct HeldSnapshot {
+    pub id: SnapshotId,
+    pub at: UnixMillis,
+    pub job: Option<JobId>,
+    pub reason: KeepReason,
+    pub is_damaged: bool,
+}
 
 impl HeldSnapshots {
-    /// The part that belongs to one job.
-    pub(super) fn of_job(&self, job: Option<JobId>) -> Self {
-        Self {
-            held: self.held.iter().filter(|snapshot| snapshot.job == job).cloned().collect(),
-            attacked: self.attacked.iter().filter(|(of_job, ..)| *of_job == job).copied().collect(),
+    pub(super) fn of((records, ledger): (&RecordSet, &Ledger), client: &ClientId, jobs: &[Option<JobId>]) -> Self {
+        let holds = ClientHolds::of_jobs((records, ledger), client, jobs);
+        let mut summary = Self::default();
+        if holds.held.is_empty() && holds.alarms.is_empty() {
+            return summary;
         }
+        let open = || holds.alarms.iter().filter(|alarm| alarm.is_open());
+        for alarm in Alarm::proposed(&holds.alarms).into_iter().chain(open()) {
+            summary.alarmed_jobs.extend(alarm.open_series().map(|series| series.job()));
+            if !summary.alarms.contains(&(alarm.kind(), alarm.good_until())) {
+                summary.alarms.push((alarm.kind(), alarm.good_until()));
+            }
+        }
+
+        let damaged = ledger.incomplete_snapshots(client);
+        let mut last_good_at = BTreeMap::new();
+        for entry in ledger.history_entries(client) {
+            let snapshot = entry.judged_record();
+            let (id, at, job) = (snapshot.id, snapshot.at, snapshot.commit.series.job());
+            let is_damaged = damaged.contains(&id);
+            summary.held.extend(holds.held.get(&id).map(|reason| HeldSnapshot {
+                id,
+                at,
+                job,
+                reason: *reason,
+                is_damaged,
+            }));
+            if is_damaged || !entry.is_listed() || !snapshot.commit.complete {
+                continue;
+            }
+            if holds.alarm_before(&snapshot).is_some_and(|(mark, _)| !mark.is_open) {
+                summary.before_ended_alarm.extend(last_good_at.get(&job).map(|good_at| (job, *good_at)));
+            } else {
+                summary.before_ended_alarm.remove(&job);
+                last_good_at.insert(job, at);
+            }
+        }
+        summary
     }
 
-    /// The snapshots that are held for a loss which the policy does not explain.
-    fn held_for_losses(&self) -> impl Iterator<Item = &HeldSnapshot> {
-        self.held.iter().filter(|snapshot| snapshot.reason != KeepReason::MostlyExcluded)
+    /// The jobs that have an issue.
+    pub(super) fn jobs(&self) -> BTreeSet<Option<JobId>> {
+        self.held.iter().map(|snapshot| snapshot.job).chain(self.alarmed_jobs.iter().copied()).collect()
     }
 
-    /// The snapshot to restore in each series, in the order of their times. That is its first hold for lost or replaced
-    /// data, as in `Moment::LastGood`. The series that only lack a disk come last.
-    fn to_restore(&self) -> Vec<&HeldSnapshot> {
-        let mut good: Vec<&HeldSnapshot> = self.held_for_losses().filter(|snapshot| !snapshot.is_after_loss).collect();
-        good.sort_by_key(|snapshot| snapshot.reason.is_for_gap());
-        let mut seen = BTreeSet::new();
-        good.retain(|snapshot| seen.insert(snapshot.series));
-        good
-    }
-
-    /// The time of the last good snapshot, if that is not the `newest` intact one. It is that of a snapshot held for a
-    /// loss, or else of the good one before a newest snapshot that looks attacked.
-    pub(super) fn last_good_at(&self, ledger: &Ledger, newest: Option<UnixMillis>) -> Option<UnixMillis> {
-        let held = self.to_restore().first().copied();
-        let passed_over =
-            self.attacked.iter().find(|(_, attacked, _)| Some(ledger.corrected_time(*attacked)) >= newest);
-        let at = held.map(|held| held.at).or(passed_over.map(|(.., good)| *good))?;
-        Some(ledger.corrected_time(at))
+    /// The time of the last good snapshot among the jobs that `is_wanted`, if that is not their newest intact one.
+    pub(super) fn last_good_at(
+        &self,
+        ledger: &Ledger,
+        is_wanted: impl Fn(Option<JobId>) -> bool,
+    ) -> Option<UnixMillis> {
+        let held = self
+            .held
+            .iter()
+            .filter(|snapshot| is_wanted(snapshot.job) && snapshot.reason != KeepReason::MostlyExcluded);
+        let held_at = held.min_by_key(|snapshot| snapshot.reason.is_for_gap()).map(|snapshot| snapshot.at);
+        let before_ended = self.before_ended_alarm.iter().find(|(job, _)| is_wanted(**job)).map(|(_, at)| *at);
+        Some(ledger.corrected_time(held_at.or(before_ended)?))
     }
 }
 
 impl MachineFacts<'_> {
-    /// The issues about the held snapshots of one job. Their advice covers the holds of `all` jobs, because a machine
-    /// shows only one issue of each kind.
-    pub(super) fn hold_issues(&self, ledger: &Ledger, held: &HeldSnapshots, all: &HeldSnapshots) -> Vec<HealthIssue> {
-        self.loss_hold_issue(ledger, held, all).into_iter().chain(self.mostly_excluded_issue(ledger, held)).collect()
-    }
-
-    /// Names each hold with its date. Replaced data is critical, because ransomware may be at work.
-    fn loss_hold_issue(&self, ledger: &Ledger, held: &HeldSnapshots, all: &HeldSnapshots) -> Option<HealthIssue> {
-        let first = held.to_restore().first().copied().or(held.held_for_losses().next())?;
-        let is_replaced = held.held_for_losses().any(|snapshot| snapshot.reason == KeepReason::BeforeChange);
-        let to_restore = all.to_restore();
-
-        // The bound must not leave out a job in favour of the further holds of another.
-        let is_restored = |snapshot: &HeldSnapshot| to_restore.iter().any(|chosen| chosen.id == snapshot.id);
-        let further = all.held_for_losses().filter(|snapshot| !is_restored(snapshot)).take(limits::HOLDS_MAX);
-        let others = to_restore.iter().copied().take(limits::JOBS_MAX).chain(further);
-        let describe = |other: &HeldSnapshot| {
-            let remark = if other.is_after_loss { " from after the loss" } else { "" };
-            format!("{} of {}{remark}", self.id_with_job(other), ledger.corrected_time(other.at).utc())
-        };
-        let hold = HoldDetails {
-            id: first.id.short(),
-            at: ledger.corrected_time(first.at),
-            reason: if is_replaced { KeepReason::BeforeChange } else { first.reason },
-            is_damaged: to_restore.iter().any(|snapshot| snapshot.is_damaged),
-            others: others.filter(|other| other.id != first.id).map(describe).collect(),
-            restore: self.restore_advice(first, &to_restore),
-            is_locked_out: self.is_locked_out,
-        };
-        Some(machines::held(&self.command_argument(), &hold))
-    }
-
-    /// The restores that bring back the files of these snapshots. `first` is the one that the issue is about.
-    fn restore_advice(&self, first: &HeldSnapshot, snapshots: &[&HeldSnapshot]) -> Option<HoldRestore> {
-        let (for_gaps, for_losses): (Vec<_>, Vec<_>) =
-            snapshots.iter().copied().partition(|snapshot| snapshot.reason.is_for_gap());
-        let is_one_id_enough = for_losses.is_empty() || (for_losses.len() == 1 && !self.policy.has_named_jobs());
-        let describe = |snapshots: Vec<&HeldSnapshot>| {
-            snapshots.into_iter().take(limits::JOBS_MAX).map(|snapshot| self.id_with_job(snapshot)).collect()
-        };
-        if !is_one_id_enough {
-            return Some(HoldRestore { id: None, included: describe(for_losses), further: describe(for_gaps) });
+    /// The issues about the holds of one job. That of an alarm covers all jobs.
+    pub(super) fn hold_issues(&self, ledger: &Ledger, holds: &HeldSnapshots, job: Option<JobId>) -> Vec<HealthIssue> {
+        let client = self.command_argument();
+        let held_for = |reason| holds.held.iter().find(|snapshot| snapshot.job == job && snapshot.reason == reason);
+        let mut issues = Vec::new();
+        if holds.alarmed_jobs.contains(&job) {
+            issues.extend(self.alarm_details(ledger, holds).map(|details| machines::alarm(&client, &details)));
+        } else if let Some(held) = held_for(KeepReason::BeforeMissingSource) {
+            let at = ledger.corrected_time(held.at);
+            issues.push(machines::missing_source(&client, &held.id.short(), at, held.is_damaged));
         }
-
-        let leading = snapshots.iter().find(|snapshot| snapshot.id == first.id).or(snapshots.first())?.id;
-        let further = snapshots.iter().copied().filter(|snapshot| snapshot.id != leading).collect();
-        Some(HoldRestore { id: Some(leading.short()), included: Vec::new(), further: describe(further) })
+        if let Some(held) = held_for(KeepReason::MostlyExcluded) {
+            issues.push(machines::mostly_excluded(&client, &held.id.short(), ledger.corrected_time(held.at)));
+        }
+        issues
     }
 
-    /// The short id of a snapshot, with its job if the machine has several.
-    fn id_with_job(&self, snapshot: &HeldSnapshot) -> String {
-        if !self.policy.has_named_jobs() {
-            return snapshot.id.short();
-        }
+    fn alarm_details(&self, ledger: &Ledger, holds: &HeldSnapshots) -> Option<AlarmDetails> {
+        let ((kind, good_until), others) = holds.alarms.split_first()?;
+        let (gaps, last_good): (Vec<_>, Vec<_>) = holds.held.iter().partition(|snapshot| snapshot.reason.is_for_gap());
         let names: JobNames = self.policy.jobs.iter().map(|job| job.name.clone()).collect();
-        format!("{} (job {})", snapshot.id.short(), names.label_of(snapshot.job))
+        let describe = |snapshot: &&HeldSnapshot| {
+            let job = self.policy.has_named_jobs().then(|| format!(" (job {})", names.label_of(snapshot.job)));
+            format!("{}{}", snapshot.id.short(), job.unwrap_or_default())
+        };
+        let good_at = last_good.iter().map(|snapshot| snapshot.at).max().filter(|_| *kind != LossKind::LockedOut);
+        Some(AlarmDetails {
+            kind: *kind,
+            good_at: ledger.corrected_time(good_at.unwrap_or(*good_until)),
+            last_good: last_good.iter().take(limits::JOBS_MAX).map(describe).collect(),
+            before_gaps: gaps.iter().take(limits::HOLDS_MAX).map(describe).collect(),
+            other_alarm_at: others.last().map(|(_, at)| ledger.corrected_time(*at)),
+            only_series: (holds.alarmed_jobs.len() == 1 && last_good.len() == 1).then(|| last_good[0].id.short()),
+            is_damaged: last_good.iter().any(|snapshot| snapshot.is_damaged),
+            is_locked_out: self.is_locked_out,
+        })
     }
 
-    /// Asks for a confirmation if a change of the policy has left almost nothing, because a mistyped pattern does that.
-    fn mostly_excluded_issue(&self, ledger: &Ledger, held: &HeldSnapshots) -> Option<HealthIssue> {
-        let first = held.held.iter().find(|snapshot| snapshot.reason == KeepReason::MostlyExcluded)?;
-        Some(machines::mostly_excluded(&self.command_argument(), &first.id.short(), ledger.corrected_time(first.at)))
+    /// The issue of a lockout that was interrupted before it had replaced the domain's secret.
+    pub(super) fn unfinished_lockout_issue(&self, records: &RecordSet) -> Option<HealthIssue> {
+        let lockout = records.current_lockout(self.enrollment)?;
+        let is_unfinished = records.domain(&self.enrollment.domain)?.generation <= lockout.generation;
+        is_unfinished.then(|| machines::unfinished_lockout(&self.command_argument()))
     }
 }

@@ -123,18 +123,14 @@ impl HealthJudge {
         let system = ledger.last_report(client).and_then(|reported| reported.report.system());
         let policy = self.effective_policy(selection.as_ref().ok(), system.unwrap_or_default());
         let mut machine = self.gather_facts(records, ledger, enrollment, &policy, now);
-        let jobs_with_holds = &policy.jobs_with_holds;
-        let held = if jobs_with_holds.is_empty() {
-            Default::default()
-        } else {
-            self.summaries.held_snapshots((records, ledger), client, jobs_with_holds)
-        };
+        let held = self.summaries.held_snapshots((records, ledger), client, &policy.jobs_with_holds);
         let mut jobs = machine.judge_jobs((records, ledger), &held);
         machine.is_late = jobs.is_all_late;
         machine.restorable.has_newer_incomplete |= jobs.has_newer_incomplete;
 
         let mut issues = std::mem::take(&mut jobs.issues);
         issues.extend(machine.damage_issue(records, ledger, client));
+        issues.extend(machine.unfinished_lockout_issue(records));
         issues.extend(machine.too_many_jobs_issue());
         issues.extend(machine.outdated_issue());
         issues.extend(machine.nothing_scheduled_issue());
@@ -179,7 +175,7 @@ impl HealthJudge {
             silence: silence.cloned(),
             running: machine.running_backup,
             newest_copied: copied,
-            before_change: held.last_good_at(ledger, jobs.leading.newest),
+            before_change: held.last_good_at(ledger, |_| true),
             before_failures: has_failed_since.then_some(EarlierGood { at: jobs.last_before_failures }),
             is_awaited_since_rebuild: machine.is_awaited,
             is_locked_out: machine.is_locked_out,

@@ -11,22 +11,20 @@ use std::{
 
 use protocol::{
     codec,
-    ids::{ClientId, Hash, RepositoryId, SeriesId, SnapshotId},
+    ids::{ClientId, Hash, RepositoryId, SnapshotId},
     job::JobId,
+    record::Lockout,
     replicated::{CopyDamage, ForgottenBy},
     time::UnixMillis,
     wire::{Activity, Health, StorageCopies},
 };
 
 use super::{
+    held::HeldSnapshots,
     recurring::{self, RecentSeries},
     verdict::{LastGoodBackup, MachineVerdict, leading_job},
 };
-use crate::{
-    Ledger, RecordSet, copies,
-    ledger::ClientStamp,
-    retention::{ClientHolds, HoldReleases, KeepReason},
-};
+use crate::{Ledger, RecordSet, copies, ledger::ClientStamp, retention::HoldReleases};
 
 /// The summaries of all clients. Clones share them. There is at most one of each kind for an enrolled client.
 #[derive(Debug, Clone, Default)]
@@ -53,33 +51,12 @@ pub struct ClientTotals {
     pub(super) forgotten_by_owner: Vec<UnixMillis>,
 }
 
-/// The holds of a client.
-#[derive(Debug, Default)]
-pub(crate) struct HeldSnapshots {
-    /// The held snapshots, oldest first.
-    pub held: Vec<HeldSnapshot>,
-    /// As in `ClientHolds`.
-    pub attacked: Vec<(Option<JobId>, UnixMillis, UnixMillis)>,
-}
-
-/// A held snapshot.
-#[derive(Debug, Clone)]
-pub(crate) struct HeldSnapshot {
-    pub id: SnapshotId,
-    pub at: UnixMillis,
-    pub job: Option<JobId>,
-    pub series: SeriesId,
-    pub reason: KeepReason,
-    /// Whether it is from after a loss itself, so that no advice may lead to it.
-    pub is_after_loss: bool,
-    pub is_damaged: bool,
-}
-
 /// The inputs of `ClientHolds::of_jobs` that a stamp does not cover.
 #[derive(Debug, Clone, PartialEq)]
 struct HoldInputs {
     jobs: Vec<Option<JobId>>,
     released: HoldReleases,
+    lockout: Option<Lockout>,
     incomplete: BTreeSet<SnapshotId>,
     removed_storages: Vec<RepositoryId>,
 }
@@ -162,31 +139,15 @@ impl ClientSummaries {
         let inputs = HoldInputs {
             jobs: jobs.to_vec(),
             released: records.released_holds(client),
+            lockout: records.lockout(client),
             incomplete: ledger.incomplete_snapshots(client),
             removed_storages: ledger
                 .repositories_of(client)
                 .filter(|repository| records.is_storage_removed(repository))
                 .collect(),
         };
-        self.held.get_or_compute(ledger, client, inputs, || {
-            let holds = ClientHolds::of_jobs((records, ledger), client, jobs);
-            let reasons = &holds.held;
-            let entries = if reasons.is_empty() { Vec::new() } else { ledger.history_entries(client) };
-            let history: Vec<_> = entries.iter().map(|entry| entry.judged_record()).collect();
-            let damaged = ledger.incomplete_snapshots(client);
-            let held = history.iter().filter_map(|snapshot| {
-                Some(HeldSnapshot {
-                    reason: *reasons.get(&snapshot.id)?,
-                    id: snapshot.id,
-                    at: snapshot.at,
-                    job: snapshot.commit.series.job(),
-                    series: snapshot.commit.series,
-                    is_after_loss: holds.is_after_loss(snapshot),
-                    is_damaged: damaged.contains(&snapshot.id),
-                })
-            });
-            Arc::new(HeldSnapshots { held: held.collect(), attacked: holds.attacked_series })
-        })
+        self.held
+            .get_or_compute(ledger, client, inputs, || Arc::new(HeldSnapshots::of((records, ledger), client, jobs)))
     }
 
     /// The time at which the snapshot that `copies::newest_copied` finds was taken.

@@ -76,8 +76,3 @@ pub fn is_keep_field(name: &str) -> bool {
 pub fn depends_on(name: &str) -> bool {
     is_keep_field(name) || name == "time_zone" || JobKey::field_of(name) == HOLDS_FIELD
 }
-
-/// Whether a policy asks for holds. Without rules nothing expires, so nothing needs one.
-pub(crate) fn wants_holds(values: &Values) -> bool {
-    values.retention_holds && !KeepRules::of(values).is_off()
-}

@@ -114,6 +114,9 @@ pub fn describe_cause(cause: Cause) -> (&'static str, AdviceWriter) {
         Cause::NOT_SELF_TESTED => ("ordered restores are off until the self-test has passed on the machine", |_| {
             "On the machine, run `nuthatch self-test` as an administrator. Then repeat the order.".into()
         }),
+        Cause::AFTER_ALARM => ("the newest files are from after an alarm", |_| {
+            "Repeat the order with `--at last-good`, or with `--at now` for the newest files.".into()
+        }),
         Cause::SNAPSHOT_NOT_FOUND => ("the client has no such snapshot, or several match", |client| {
             format!("{} lists its snapshots.", Cure::ListSnapshots(client))
         }),

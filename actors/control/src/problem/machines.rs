@@ -2,7 +2,7 @@
 
 use protocol::{
     limits,
-    replicated::{Cause, HealthIssue, IssueKind, Ownership, PolicyLoss, Severity, WaitingDisks},
+    replicated::{Cause, HealthIssue, IssueKind, LossKind, Ownership, PolicyLoss, Severity, WaitingDisks},
     time::UnixMillis,
 };
 
@@ -13,7 +13,6 @@ use crate::{
     overlap::PREVIOUS_RELEASE,
     policy::shown_value,
     quota::ExceededQuota,
-    retention::KeepReason,
 };
 
 pub(super) const UPGRADE_ADVICE: &str = "Upgrade nuthatch on the machine.";
@@ -34,97 +33,87 @@ pub fn damaged(client: &str, is_newest: bool, rescue: &Rescue) -> HealthIssue {
         .into_issue_as(IssueKind::Damaged, severity)
 }
 
-/// The hold that a message is about.
+/// The open alarms of a machine. Snapshots are named by their short ids, with their jobs if it has several.
 #[derive(Debug, Clone)]
-pub struct HoldDetails {
-    /// The short id of its snapshot.
-    pub id: String,
-    pub at: UnixMillis,
-    pub reason: KeepReason,
+pub struct AlarmDetails {
+    /// The cause of the alarm before which the machine was last good.
+    pub kind: LossKind,
+    pub good_at: UnixMillis,
+    /// The last good snapshots of the series that lack data.
+    pub last_good: Vec<String>,
+    /// The snapshots with a source or disk that the last good state may lack.
+    pub before_gaps: Vec<String>,
+    /// The last good moment before another alarm.
+    pub other_alarm_at: Option<UnixMillis>,
+    /// The short id of the last good snapshot, if only its series has to be released.
+    pub only_series: Option<String>,
     pub is_damaged: bool,
-    /// The other held snapshots, each with its date.
-    pub others: Vec<String>,
-    /// `None` if every held snapshot is from after a loss.
-    pub restore: Option<HoldRestore>,
     /// Whether the machine's keys are revoked, so that it can restore nothing.
     pub is_locked_out: bool,
 }
 
-/// The restores that bring back the files of all held jobs.
-#[derive(Debug, Clone)]
-pub struct HoldRestore {
-    /// The short id of the snapshot to restore first, or `None` for the last good state.
-    pub id: Option<String>,
-    /// The held snapshots in the last good state, if that is restored.
-    pub included: Vec<String>,
-    /// The snapshots with files that this restore lacks.
-    pub further: Vec<String>,
+const DAMAGED_HOLD: &str = "The held snapshot is damaged, so its restore may lack files.";
+
+/// The issue of an open alarm. All but a deletion are critical, because ransomware may be at work.
+pub fn alarm(client: &str, alarm: &AlarmDetails) -> HealthIssue {
+    let loss = match alarm.kind {
+        LossKind::Deleted => "have lost much of their data",
+        LossKind::Replaced => "have replaced more files than is usual, as ransomware does",
+        LossKind::Encrypted => "have replaced files by ones that look encrypted, as ransomware does",
+        LossKind::LockedOut => "are from a machine that was locked out, and its earlier files are not back",
+    };
+    let mut problem = ProblemText::new(format!("The backups after {} {loss}.", alarm.good_at.utc()))
+        .explain("A hold keeps all snapshots up to the alarm from expiring.");
+    if !alarm.last_good.is_empty() {
+        problem = problem.explain(format!("The last good files are in snapshot {}.", alarm.last_good.join(", ")));
+    }
+    if !alarm.before_gaps.is_empty() {
+        problem = problem.explain(format!("A missing source or disk is in snapshot {}.", alarm.before_gaps.join(", ")));
+    }
+    if let Some(at) = alarm.other_alarm_at {
+        problem = problem.explain(format!("Another alarm is open for a loss after {}.", at.utc()));
+    }
+
+    let restore = format!("get the files back, run {} on it.", Cure::RestoreLastGood);
+    let release = match &alarm.only_series {
+        Some(id) => Cure::ReleaseHolds(client, id),
+        None => Cure::ReleaseAllHolds(client),
+    };
+    let release = format!("If the change is intended, run {release}.");
+    problem = match alarm.kind {
+        _ if alarm.is_locked_out => {
+            problem.step(format!("To get the files back, run {} on a clean machine.", Cure::RecoverLastGood))
+        }
+        LossKind::Deleted | LossKind::LockedOut => problem.step(format!("To {restore}")).otherwise(release),
+        LossKind::Replaced | LossKind::Encrypted => problem
+            .step(format!("If it may have ransomware, restore nothing on it, and run {}.", Cure::LockOut(client)))
+            .otherwise(format!("If it is clean and you want to {restore}"))
+            .otherwise(release),
+    };
+    let severity = if alarm.kind == LossKind::Deleted { Severity::Warning } else { Severity::Critical };
+    problem.otherwise(if alarm.is_damaged { DAMAGED_HOLD } else { "" }).into_issue_as(IssueKind::Held, severity)
 }
 
-impl HoldRestore {
-    fn advice(&self) -> String {
-        let cure = self.id.as_deref().map_or(Cure::RestoreLastGood, Cure::Restore);
-        let mut advice = format!("To get the files back, run {cure} on it.");
-        if !self.included.is_empty() {
-            advice += &format!(" It will restore {}.", self.included.join(", "));
-        }
-        if !self.further.is_empty() {
-            advice += &format!(" Also restore {}, each to a new directory.", self.further.join(", "));
-        }
-        advice
-    }
+/// The issue of the last snapshot with a source or disk that later ones lack.
+pub fn missing_source(client: &str, id: &str, at: UnixMillis, is_damaged: bool) -> HealthIssue {
+    ProblemText::new(format!("The backups after {} lack a source or disk that earlier ones have.", at.utc()))
+        .explain(format!("A hold keeps the data from expiring, in snapshot {id}."))
+        .step(format!(
+            "Check the machine's disks and exclusions. To get the files back, run {} on it.",
+            Cure::Restore(id)
+        ))
+        .otherwise(if is_damaged { DAMAGED_HOLD } else { "" })
+        .otherwise(format!("If the change is intended, run {}.", Cure::ReleaseHolds(client, id)))
+        .into_issue(IssueKind::Held)
 }
 
-/// The issue of a snapshot that is kept from expiring because later backups lack its data. Replaced data is critical,
-/// because ransomware may be at work.
-pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
-    let HoldDetails { id, at, reason, is_damaged, others, restore, is_locked_out } = hold;
-    let loss = match reason {
-        KeepReason::BeforeChange => "have replaced or lost more files than is usual",
-        KeepReason::BeforeMissingSource => "lack a source or disk that earlier ones have",
-        KeepReason::BesideLoss => "have replaced or lost files while other backups lost data",
-        _ => "have shrunk to less than half",
-    };
-    let (severity, check) = if *reason == KeepReason::BeforeChange {
-        (Severity::Critical, "Check the machine for ransomware and for deleted files.")
-    } else if *is_locked_out {
-        (Severity::Warning, "First recover it on a clean machine.")
-    } else if *reason == KeepReason::BesideLoss {
-        (Severity::Warning, "Check these files for damage.")
-    } else {
-        (Severity::Warning, "Check the machine's disks and exclusions.")
-    };
-    let mut problem = ProblemText::new(format!("The backups after {} {loss}.", at.utc()))
-        .explain(format!("A hold keeps the data from expiring, in snapshot {id}."));
-    if !others.is_empty() {
-        problem = problem.explain(format!("Also held: {}.", others.join(", ")));
-    }
-    let caveat = if *is_damaged { " The held snapshot is damaged, so its restore may lack files." } else { "" };
-    if *is_locked_out && !reason.is_for_gap() {
-        let recover = format!("To get the files back, run {} on a clean machine,", Cure::Recover);
-        let step = format!("{recover} with the --at that the lockout has printed, or else with --at last-good.");
-        return problem.step(step).otherwise(caveat.trim_start()).into_issue_as(IssueKind::Held, severity);
-    }
-    let restore = match restore {
-        // The status dates the last good backup by this snapshot, but the last good state keeps the newer files.
-        Some(restore) if reason.is_for_gap() && restore.id.is_some() => {
-            format!("{} Use the id, because --at last-good may lack that source.", restore.advice())
-        }
-        Some(restore) => restore.advice(),
-        None => format!("Snapshot {id} is from after an earlier loss, so do not restore it."),
-    };
-    let release = format!("If the change is intended, run {}.", Cure::ReleaseHolds(client, id));
-    let lock_out = if *reason == KeepReason::BeforeChange {
-        format!("If it has ransomware, restore nothing on it, and run {} instead.", Cure::LockOut(client))
-    } else {
-        String::new()
-    };
-    problem
-        .step(format!("{check} {restore}"))
-        .otherwise(lock_out)
-        .otherwise(caveat.trim_start())
-        .otherwise(release)
-        .into_issue_as(IssueKind::Held, severity)
+/// The issue of a lockout whose later steps have not run.
+pub fn unfinished_lockout(client: &str) -> HealthIssue {
+    ProblemText::new(
+        "The lockout is unfinished: the machine's keys are revoked, but it still knows the domain's secret.",
+    )
+    .step(format!("Unless it is still running, repeat the lockout with {}.", Cure::LockOut(client)))
+    .into_issue(IssueKind::UnfinishedLockout)
 }
 
 /// The state of a machine whose keys are revoked. It is no health issue, because an admin has asked for it.

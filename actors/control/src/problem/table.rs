@@ -63,6 +63,7 @@ pub fn describe_kind(kind: IssueKind) -> IssueDescription {
         IssueKind::Held => row(Warning, "Older snapshots of {} are held, because later ones lack their data")
             .never_silenced()
             .for_user(HELD_USER_TEXT),
+        IssueKind::UnfinishedLockout => row(Warning, "The lockout of {} is unfinished").never_silenced(),
         IssueKind::MostlyExcluded => row(Warning, "The policy of {} has come to exclude nearly all of its data")
             .for_user(
                 "The backup settings have changed, and now leave out most files. Ask your admin if that is meant.",
@@ -174,7 +175,10 @@ pub fn new_issue(kind: IssueKind, text: impl Into<String>, advice: impl Into<Str
 }
 
 /// The title of an issue of the machine, storage or orchestrator `about`. The caller escapes it for its medium.
-pub fn title(kind: &IssueKind, about: &str) -> String {
+pub fn title(kind: &IssueKind, severity: Severity, about: &str) -> String {
+    if *kind == IssueKind::Held && severity == Critical {
+        return format!("{about} may have ransomware");
+    }
     let parts = describe_kind(kind.clone()).title.split("{}");
     let parts: Vec<String> = parts.map(|part| part.replace("{kind}", kind.name())).collect();
     parts.join(about)

@@ -6,7 +6,7 @@ use protocol::{
     ids::SnapshotId,
     record::{Location, LocationSettings, Storage},
     replicated::{
-        Cause, Ownership, ReturnedBackups,
+        Cause, LossKind, Ownership, ReturnedBackups,
         Severity::{Critical, Warning},
     },
     system::System,
@@ -17,7 +17,7 @@ use protocol::{
 use super::{
     backups::{IdleReason, LateSince, LatenessCause, TornFileFacts},
     copies::MissingDataSource,
-    machines::{HoldDetails, HoldRestore},
+    machines::AlarmDetails,
     storages::NamedLocation,
     *,
 };
@@ -25,7 +25,6 @@ use crate::{
     advice::{Cure, refill_advice, sentences::classify_outage},
     health::{describe_cause, issues},
     quota::ExceededQuota,
-    retention::KeepReason,
     testing::storage_named,
 };
 
@@ -100,10 +99,15 @@ fn of_backups() -> Vec<HealthIssue> {
 }
 
 fn of_machines() -> Vec<HealthIssue> {
-    let hold = |reason| {
-        let others = vec![format!("77c0aa12 of {}", AT.utc())];
-        let restore = Some(HoldRestore { id: None, included: Vec::new(), further: vec!["77c0aa12 (job usb)".into()] });
-        HoldDetails { id: "3fa9bb34".into(), at: AT, reason, is_damaged: true, others, restore, is_locked_out: false }
+    let alarm = |kind| AlarmDetails {
+        kind,
+        good_at: AT,
+        last_good: vec!["3fa9bb34 (job main)".into()],
+        before_gaps: vec!["77c0aa12 (job usb)".into()],
+        other_alarm_at: Some(AT),
+        only_series: None,
+        is_damaged: true,
+        is_locked_out: false,
     };
     let raise = format!("An admin can raise the quota with {}.", Cure::SetPolicy("client:laptop", "quota=4GB"));
     let exceeded = ExceededQuota { text: "This client stores 2.0 GB, and its quota is 2.0 GB.".into(), advice: raise };
@@ -111,9 +115,11 @@ fn of_machines() -> Vec<HealthIssue> {
     vec![
         machines::damaged(PC, true, &Rescue::Copies(vec!["usb".into(), "far".into()])),
         machines::damaged(PC, false, &Rescue::Copies(Vec::new())),
-        machines::held(PC, &hold(KeepReason::BeforeChange)),
-        machines::held(PC, &hold(KeepReason::BeforeMissingSource)),
-        machines::held(PC, &HoldDetails { is_locked_out: true, ..hold(KeepReason::BeforeChange) }),
+        machines::alarm(PC, &alarm(LossKind::Encrypted)),
+        machines::alarm(PC, &alarm(LossKind::Deleted)),
+        machines::alarm(PC, &AlarmDetails { is_locked_out: true, ..alarm(LossKind::LockedOut) }),
+        machines::missing_source(PC, "3fa9bb34", AT, true),
+        machines::unfinished_lockout(PC),
         machines::mostly_excluded(PC, "3fa9bb34", AT),
         machines::forgotten_by_owner(PC, 2),
         machines::over_quota(&exceeded),

@@ -19,15 +19,18 @@ use protocol::{
 };
 
 use super::{
-    PartialChange, exclusions, thresholds,
-    tracker::{BaseSnapshot, CONTINUED_LOSS_MS, DAY_MS, LOSS_MEMORY_MS, LossTracker, StoredTracker},
+    PartialChange, exclusions,
+    thresholds::{self, DAY_MS, HABIT_MS, NOTABLE_ENCRYPTED_FILES, is_similar},
+    tracker::{BaseSnapshot, CONTINUED_LOSS_MS, LOSS_MEMORY_MS, LossTracker, StoredTracker},
 };
 
 /// The time after a rotation of the domain in which files may be read again, and so be stored under new ids.
 const ROTATION_MS: u64 = 7 * DAY_MS;
-/// The time for which a snapshot stays after large directories of it were replaced, a part of it was excluded, or
-/// the attack from which it is has ended.
+/// The time for which a snapshot stays after large directories of it were replaced, a part of it was excluded, or an
+/// alarm has ended.
 pub(super) const KEEP_AFTER_CHANGE_MS: u64 = 30 * DAY_MS;
+/// The consecutive backups whose counts of encrypted files add up. A daily dump of a few files stays below the threshold.
+const ADDED_COUNTS_MAX: usize = 5;
 
 /// A measured snapshot of a series.
 #[derive(Debug, Clone, Copy)]
@@ -46,6 +49,8 @@ pub struct MeasuredBackup<'a> {
     pub excluded: Option<&'a Excluded>,
     /// Whether new default exclusions explain its losses.
     pub adopts_new_defaults: bool,
+    /// If it has the data of the last good snapshot again, the lowest sequence number whose hold that ends.
+    pub ends_holds_from: Option<u64>,
 }
 
 impl MeasuredBackup<'_> {
@@ -80,6 +85,7 @@ struct PastBackup {
     lost: TreeSize,
     encrypted_files: u64,
     has_encrypted_unusually: bool,
+    is_released: bool,
     wiped_chunks: u64,
     /// Its predecessor, if large directories of that were replaced.
     wiped_predecessor: Option<u64>,
@@ -103,6 +109,7 @@ impl PastBackup {
             lost: backup.losses().first().map(|loss| loss.size.minus(backup.excluded_data())).unwrap_or_default(),
             encrypted_files: backup.amount(Measure::EncryptedFiles).seen,
             has_encrypted_unusually: backup.amount(Measure::EncryptedFiles).unusual > 0,
+            is_released: backup.is_released,
             wiped_chunks: backup.amount(Measure::WipedChunks).seen,
             wiped_predecessor: if backup.has_unusual_replacement(Measure::WipedChunks) { predecessor } else { None },
             excluded_from: if has_excluded { predecessor } else { None },
@@ -128,8 +135,6 @@ pub struct SeriesChanges {
     pub(super) has_corrected_defaults: bool,
     /// The snapshots that began or continued a hold. Some old ones have no stored finding.
     pub(super) attacked: BTreeSet<u64>,
-    /// The snapshots that are held beside the loss of another series. Only a comparison can show that their data is back.
-    pub(super) held_beside_loss: Vec<u64>,
 }
 
 impl Default for SeriesChanges {
@@ -139,7 +144,6 @@ impl Default for SeriesChanges {
             summarized_through: 0,
             has_corrected_defaults: false,
             attacked: BTreeSet::new(),
-            held_beside_loss: Vec::new(),
             trackers: [LossTracker::new(|size| size.bytes), LossTracker::new(|size| size.chunks)],
         }
     }
@@ -207,6 +211,11 @@ impl SeriesChanges {
     /// Discounts the encrypted files of the attacks that this snapshot undoes, so that the next attack is neither usual
     /// nor their continuation. The files that an encrypted dump has replaced never come back.
     fn discount_undone_attacks(&mut self, backup: &MeasuredBackup<'_>) {
+        if let Some(restored) = backup.comparison.and_then(Comparison::returns_to) {
+            for past in self.past_backups.iter_mut().filter(|past| past.sequence > restored) {
+                past.encrypted_files = 0;
+            }
+        }
         for loss in backup.losses() {
             let start = self.past_backups.partition_point(|past| past.sequence <= loss.base);
             let since = &mut self.past_backups[start..];
@@ -262,32 +271,39 @@ impl SeriesChanges {
         self.bases().any(BaseSnapshot::is_held)
     }
 
-    /// Whether it is unusual for the next snapshot to lack this many bytes of a predecessor that has `size_before`.
-    pub fn is_unusual_byte_loss(&self, at: UnixMillis, size_before: TreeSize, lost_bytes: u64) -> bool {
-        let [by_bytes, _] = &self.trackers;
-        by_bytes.is_unusual(at, size_before.bytes, lost_bytes)
-    }
-
     /// The amounts to record for the next snapshot, which is committed `at` that time.
     pub fn judge_partial_change(&self, change: &PartialChange, at: UnixMillis) -> Vec<(Measure, ChangeAmount)> {
-        let judge = |measure| Some((measure, change.judge(measure, self.usual_amount(measure, at))?));
+        let judge = |measure| {
+            let (replaced, notable) = change.replaced_and_notable(measure);
+            // A count that was too small for an alarm excuses no larger one, unless such counts are an old habit.
+            let least = if measure == Measure::EncryptedFiles && !self.has_habit_of(notable, at) { notable } else { 0 };
+            let usual = usual_amount(&self.past_backups, measure, least, at);
+            let is_unusual = (replaced >= notable && usual.is_some_and(|usual| !is_similar(usual, replaced)))
+                || (measure == Measure::EncryptedFiles && self.do_counts_add_up(replaced, change.files.all, at));
+            Some((measure, change.amount(measure, is_unusual)?))
+        };
         Measure::ALL.into_iter().filter_map(judge).collect()
     }
 
-    /// The amount of this measure that is usual for the series: the second largest recent one, so that one attack does
-    /// not excuse the next. A larger amount of the last snapshot or of the last `CONTINUED_LOSS_MS` counts instead,
-    /// because the next snapshot may continue it. Returns `None` if no snapshot was compared yet.
-    fn usual_amount(&self, measure: Measure, now: UnixMillis) -> Option<u64> {
-        let within = |time_ms| self.past_backups.iter().filter(move |past| now.millis_since(past.at) <= time_ms);
-        let mut recent: Vec<u64> = within(LOSS_MEMORY_MS).map(|past| past.amount(measure)).collect();
-        recent.sort_unstable();
-        let second_largest = recent.iter().rev().nth(1).copied().unwrap_or(0);
-        let continued = within(CONTINUED_LOSS_MS)
-            .chain(self.past_backups.last())
-            .map(|past| past.amount(measure))
-            .max()
-            .unwrap_or(0);
-        self.past_backups.iter().any(|past| past.predecessor.is_some()).then_some(second_largest.max(continued))
+    /// Whether the series had about this many encrypted files in its second backup, or weeks ago, as a browser makes.
+    fn has_habit_of(&self, count: u64, now: UnixMillis) -> bool {
+        let compared = self.past_backups.iter().filter(|past| past.predecessor.is_some()).enumerate();
+        let mut settled = compared.filter(|(position, past)| *position == 0 || now.millis_since(past.at) > HABIT_MS);
+        settled.any(|(_, past)| is_similar(past.encrypted_files, count))
+    }
+
+    /// Whether the next snapshot's `count` of encrypted files is notable together with those of the backups directly
+    /// before it, and the series had no such counts before them. It has `all` files.
+    fn do_counts_add_up(&self, count: u64, all: u64, now: UnixMillis) -> bool {
+        let replaced = |past: &PastBackup| past.encrypted_files.min(past.lost.chunks);
+        let is_unanswered = |past: &&PastBackup| {
+            (1..NOTABLE_ENCRYPTED_FILES).contains(&replaced(past)) && !past.has_encrypted_unusually && !past.is_released
+        };
+        let added = self.past_backups.iter().rev().take(ADDED_COUNTS_MAX - 1).take_while(is_unanswered).count();
+        let (earlier, added) = self.past_backups.split_at(self.past_backups.len() - added);
+        let total = added.iter().map(replaced).fold(count, u64::saturating_add);
+        let usual = usual_amount(earlier, Measure::EncryptedFiles, 0, now);
+        total.min(all) >= NOTABLE_ENCRYPTED_FILES && usual.is_some_and(|usual| !is_similar(usual, count))
     }
 
     /// The earlier snapshots to compare the next one with, given its size and what it lacks of its predecessor. The
@@ -299,8 +315,7 @@ impl SeriesChanges {
         let mut bases: Vec<&BaseSnapshot> = if has_exclusion { self.bases().collect() } else { changed.collect() };
         bases.sort_by_key(|base| base.comparison_priority());
         let mut named = BTreeSet::from([loss.base]);
-        let sequences = bases.into_iter().map(|base| base.sequence).chain(self.held_beside_loss.iter().copied());
-        sequences.filter(|sequence| named.insert(*sequence)).collect()
+        bases.into_iter().map(|base| base.sequence).filter(|sequence| named.insert(*sequence)).collect()
     }
 
     /// Whether the domain was rotated after this snapshot, or shortly before it. `generation` is the current one.
@@ -318,4 +333,17 @@ impl SeriesChanges {
     fn bases(&self) -> impl Iterator<Item = &BaseSnapshot> {
         self.trackers.iter().flat_map(|tracker| &tracker.bases)
     }
+}
+
+/// The amount of a measure that is usual after these backups: the second largest recent one, so that one attack does not
+/// excuse the next. A larger amount of the last backup or of the last `CONTINUED_LOSS_MS` counts instead, because the
+/// next one may continue it. Amounts below `least` do not count. Returns `None` if no backup was compared yet.
+fn usual_amount(backups: &[PastBackup], measure: Measure, least: u64, now: UnixMillis) -> Option<u64> {
+    let within = |time_ms| backups.iter().filter(move |past| now.millis_since(past.at) <= time_ms);
+    let mut recent: Vec<u64> = within(LOSS_MEMORY_MS).map(|past| past.amount(measure)).collect();
+    recent.sort_unstable();
+    let second_largest = recent.iter().rev().nth(1).copied();
+    let continued = within(CONTINUED_LOSS_MS).chain(backups.last()).map(|past| past.amount(measure)).max();
+    let usual = second_largest.max(continued).filter(|usual| *usual >= least).unwrap_or(0);
+    backups.iter().any(|past| past.predecessor.is_some()).then_some(usual)
 }

@@ -9,7 +9,6 @@ use protocol::{ids::LeaseId, limits, replicated::Coverage};
 
 use super::{
     ClientHolds, KeepReason,
-    ended_attacks::EndedAttack,
     measured::{MeasuredSnapshot, with_expected_sizes},
     thresholds::TINY_SIZE,
 };
@@ -91,7 +90,7 @@ fn mounts(coverage: &Coverage) -> impl Iterator<Item = u64> {
 }
 
 /// The mount points of `before` that `after` lacks, except for those that its policy excludes.
-pub(super) fn lost_mounts(before: &MeasuredSnapshot<'_>, after: &MeasuredSnapshot<'_>) -> impl Iterator<Item = u64> {
+fn lost_mounts(before: &MeasuredSnapshot<'_>, after: &MeasuredSnapshot<'_>) -> impl Iterator<Item = u64> {
     let is_lost =
         |digest: &u64| !after.extent.coverage.mounted.contains(digest) && !excluded_mounts(after).contains(digest);
     mounts(&before.extent.coverage).filter(is_lost)
@@ -133,28 +132,20 @@ pub(super) fn has_moved_disk(before: &MeasuredSnapshot<'_>, after: &MeasuredSnap
 
 impl ClientHolds {
     /// A disk that returns may be a blank replacement, so its hold lasts until half of the lost size is back too.
-    pub(super) fn add_replaced_disks(
-        &mut self,
-        series: &[MeasuredSnapshot<'_>],
-        ended_attacks: &[EndedAttack],
-        released_through: Option<LeaseId>,
-    ) {
+    pub(super) fn add_replaced_disks(&mut self, series: &[MeasuredSnapshot<'_>], released_through: Option<LeaseId>) {
         let mut held = Vec::new();
         for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
             let Some(bytes) = bytes_with_disk_back(series, index) else { continue };
-            let back = series[index + 2..].iter().filter(|snapshot| snapshot.extent.size.bytes >= bytes);
+            // The restored files may never be as large as encrypted ones.
+            let is_restored = |later: &MeasuredSnapshot<'_>| {
+                later.returns_to().is_some_and(|restored| restored <= before.sequence())
+                    || (before.looks_attacked && !later.was_attacked)
+            };
+            let back =
+                series[index + 2..].iter().filter(|later| later.extent.size.bytes >= bytes || is_restored(later));
             let is_released = Some(series[index + 1].record.commit.lease) <= released_through;
-            if is_released || !self.needs_hold(before, back) {
-                continue;
-            }
-
-            // Encrypted files are larger than the restored ones, but have about as many chunks.
-            let chunks = before.extent.size.chunks.midpoint(series[index + 1].extent.size.chunks);
-            let has_refilled_disk =
-                |attack: &&EndedAttack| attack.includes(&series[index + 1]) && attack.restored_chunks > chunks;
-            match ended_attacks.iter().filter(|attack| attack.includes(before)).find(has_refilled_disk) {
-                Some(attack) => self.keep_after_attack(series, before, attack),
-                None => held.push((before.record.id, KeepReason::BeforeMissingSource)),
+            if !is_released && self.needs_hold(before, back) {
+                held.push((before.record.id, KeepReason::BeforeMissingSource));
             }
         }
         self.held.extend(held.into_iter().take(limits::HOLDS_MAX));

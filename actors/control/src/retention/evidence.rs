@@ -12,15 +12,13 @@ use protocol::{
 };
 
 use super::{
-    SeriesChanges,
+    ClientHolds, SeriesChanges,
     disks::{bytes_with_disk_back, has_moved_disk},
-    ended_attacks::EndedAttack,
-    holds::cause_of_shrinking,
     measured::{MeasuredSeries, MeasuredSnapshot, with_expected_sizes},
-    other_series::records_beside_losses,
+    signs::cause_of_shrinking,
     thresholds::is_about_as_large,
 };
-use crate::{Ledger, RecordSet};
+use crate::{Ledger, RecordSet, snapshots::LossSign};
 
 /// The records of one series that no hold needs.
 #[derive(Debug)]
@@ -38,7 +36,7 @@ pub fn unneeded_records(
     droppable: &BTreeSet<u64>,
 ) -> Vec<UnneededRecords> {
     let mut measured = MeasuredSeries::of((records, ledger), client).series;
-    let droppable = droppable - &records_beside_losses(&measured, repository, &records.released_holds(client));
+    let droppable = droppable - &records_of_alarms((records, ledger), (client, repository), droppable);
     let mut candidates = BTreeMap::<SeriesId, BTreeSet<u64>>::new();
     for snapshot in
         ledger.history_in(client, repository).filter(|snapshot| droppable.contains(&snapshot.commit.sequence))
@@ -50,6 +48,34 @@ pub fn unneeded_records(
         unneeded_in_series((records, ledger), &series, snapshots)
     });
     by_series.filter(|unneeded| !unneeded.snapshots.is_empty()).collect()
+}
+
+/// The records at which alarms and the last lockout begin and end. Without its end, an alarm would last until the next
+/// record, so they stay as long as any snapshot from before that end does.
+fn records_of_alarms(
+    (records, ledger): (&RecordSet, &Ledger),
+    (client, repository): (&ClientId, &RepositoryId),
+    droppable: &BTreeSet<u64>,
+) -> BTreeSet<u64> {
+    let backups = || ledger.history_in(client, repository).filter(|snapshot| snapshot.commit.complete);
+    let staying = backups().filter(|snapshot| !droppable.contains(&snapshot.commit.sequence));
+    let staying_times: BTreeSet<_> = staying.map(|snapshot| snapshot.at).collect();
+    let unpurged = backups().filter(|snapshot| !ledger.disposition_of(snapshot).is_some_and(|mark| mark.is_purged()));
+    let oldest_at = unpurged.map(|snapshot| snapshot.at).min();
+
+    let mut times = BTreeSet::new();
+    for alarm in ClientHolds::by_policy((records, ledger), client).alarms {
+        let has_record = staying_times.range(alarm.good_until()..=alarm.last_event_at()).next().is_some();
+        if alarm.is_open() || has_record || oldest_at <= Some(alarm.last_event_at()) {
+            let times_of = |sign: &LossSign| [Some(sign.before_at), Some(sign.at), sign.raised_at, sign.back_at];
+            times.extend(alarm.signs().iter().flat_map(times_of).flatten());
+        }
+    }
+    if let Some(lockout) = records.lockout(client) {
+        let replacements = backups().filter(|snapshot| Some(snapshot.commit.lease) > lockout.through);
+        times.extend(replacements.map(|snapshot| snapshot.at).min());
+    }
+    backups().filter(|snapshot| times.contains(&snapshot.at)).map(|snapshot| snapshot.commit.sequence).collect()
 }
 
 /// Narrows `snapshots` to those whose records no hold of this series needs, and summarizes their comparisons.
@@ -112,12 +138,6 @@ fn records_showing_recovery(series: &[MeasuredSnapshot<'_>]) -> Vec<u64> {
             let regrown =
                 series[index + 1..].iter().filter(|later| is_about_as_large(before.extent.size, later.extent.size));
             needed.extend(recovery_witnesses(regrown));
-        }
-    }
-
-    for attack in EndedAttack::all_of(series) {
-        if series.iter().any(|snapshot| !snapshot.is_purged && attack.includes(snapshot)) {
-            needed.extend(attack.records);
         }
     }
 

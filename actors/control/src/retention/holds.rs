@@ -1,59 +1,55 @@
-//! Holds, which keep the snapshots that have data which the newer ones of their series lack.
+//! Holds, which keep snapshots whatever the rules say, because later backups lack their data.
 //!
-//! A series can lose data in three ways. It shrinks, or its data is replaced, which orchestrators measure by
-//! themselves. Or it loses a disk, which only the client can see, however small the disk is. Holds are derived from the
-//! ledger, and only ever keep more.
+//! An alarm holds every snapshot that the machine has when it is raised, in all jobs, so a wrong guess about the last
+//! good one loses nothing. A missing disk, which only the client can see, holds the snapshots that have it. Holds are
+//! derived from the ledger, and only ever keep more.
 //!
 //! A snapshot is *judged* if retention still applies to it: no person has forgotten it, and it is not purged.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
-    ids::{ClientId, LeaseId, RepositoryId, SeriesId, SnapshotId},
+    ids::{ClientId, LeaseId, SeriesId, SnapshotId},
     job::JobId,
     limits,
     record::{Payload, Record, Subject},
-    replicated::SnapshotRecord,
+    replicated::{AlarmMark, LossKind, SnapshotRecord},
     time::UnixMillis,
 };
 
 use super::{
-    KeepReason, SeriesChanges,
+    KeepReason, RetentionByJob, SeriesChanges,
     changes::KEEP_AFTER_CHANGE_MS,
-    ended_attacks::EndedAttack,
-    exclusions,
-    loss_periods::sign_of_attack,
-    measured::{MeasuredSeries, MeasuredSnapshot, with_expected_sizes},
-    thresholds::{has_halved, is_about_as_large},
+    exclusions, is_judged,
+    lockout::LockoutHold,
+    measured::{MeasuredSeries, MeasuredSnapshot},
+    signs::{joining_signs, raising_signs},
+    thresholds::is_about_as_large,
 };
-use crate::{Ledger, RecordSet};
+use crate::{
+    Ledger, RecordSet,
+    policy::SelectedPolicies,
+    snapshots::{Alarm, LossSign},
+};
 
 /// The holds of one client.
 #[derive(Debug, Clone, Default)]
 pub struct ClientHolds {
-    /// The last snapshot before each loss, with the kind of loss.
+    /// The last snapshot before each missing disk, and the last good one of each series that lacks data.
     pub held: BTreeMap<SnapshotId, KeepReason>,
+    /// Its alarms, including those that have ended.
+    pub(crate) alarms: Vec<Alarm>,
+    /// For each reason that keeps all snapshots up to a time, that time.
+    kept_through: BTreeMap<KeepReason, UnixMillis>,
     /// The snapshots that cannot be compared yet: the unmeasured ones, and those directly before them.
-    pub(super) awaiting_measurement: BTreeSet<SnapshotId>,
-    /// The snapshots that stay without an alert: a loss in slices may go on, large directories were replaced, an
-    /// attack has recently ended, or the data has come back only in snapshots that are damaged or forgotten by now.
+    pub(crate) awaiting_measurement: BTreeSet<SnapshotId>,
+    /// The snapshots that stay without an alert: a loss in slices may go on, large directories were replaced, or a disk
+    /// has come back only in snapshots that are damaged or forgotten by now.
     pub(super) kept_without_alert: BTreeSet<SnapshotId>,
     /// The snapshots that stay without an alert, because the policy has recently excluded a part of them.
     pub(super) before_exclusion: BTreeSet<SnapshotId>,
-    /// For each series whose newest intact snapshot looks attacked, its job, and the time of that snapshot and of the
-    /// last good one.
-    pub(crate) attacked_series: Vec<(Option<JobId>, UnixMillis, UnixMillis)>,
     /// For each disk that a later snapshot lacks, the snapshots that have it. The rules apply to each set by itself.
     pub(super) snapshots_by_lost_disk: Vec<BTreeSet<SnapshotId>>,
-    /// The held snapshots that look attacked themselves, as when files were encrypted and then deleted.
-    pub(super) held_and_attacked: BTreeSet<SnapshotId>,
-    /// For each series that the loss of another one has reached, the sequence number from which it is affected.
-    pub(super) affected_since: BTreeMap<(RepositoryId, SeriesId), u64>,
-    /// For each series, the sequence numbers of the snapshots from attacks that a restore has undone.
-    ended_attacks: BTreeMap<(RepositoryId, SeriesId), Vec<Range<u64>>>,
 }
 
 /// The ids of the judged snapshots with these sequence numbers, oldest first.
@@ -62,40 +58,11 @@ fn judged_ids(series: &[MeasuredSnapshot<'_>], sequences: &BTreeSet<u64>) -> imp
     named.map(|snapshot| snapshot.record.id)
 }
 
-/// The sequence number of the snapshot that carries the hold on `held`. The hold of a forgotten snapshot passes to the
-/// last good one before it, which has most of the same data.
-pub(super) fn snapshot_carrying_hold(series: &[MeasuredSnapshot<'_>], held: u64) -> Option<u64> {
-    let can_hold = |snapshot: &MeasuredSnapshot<'_>| {
-        snapshot.sequence() == held || (snapshot.sequence() < held && !snapshot.looks_attacked)
-    };
-    series.iter().rfind(|snapshot| snapshot.is_judged && can_hold(snapshot)).map(MeasuredSnapshot::sequence)
-}
-
-/// Finds the snapshot with which a series has halved soon after the one at `index`. The result is an offset from
-/// `index + 1`, or `None` if the series has not shrunk suddenly.
-pub(super) fn cause_of_shrinking(series: &[MeasuredSnapshot<'_>], index: usize) -> Option<usize> {
-    let soon_after = with_expected_sizes(series, index).take(limits::SUDDEN_BACKUPS);
-    let mut comparable = soon_after.take_while(|(later, _)| !later.adopts_new_defaults);
-    comparable.position(|(later, expected)| has_halved(expected, later.extent.size))
-}
-
-/// Whether a snapshot has replaced its predecessor's data by that of an earlier snapshot, as a restore after ransomware
-/// does. Encrypted files do not compress, so such a restore can halve the series.
-pub(super) fn is_restore_of_earlier_data(before: &MeasuredSnapshot<'_>, after: &MeasuredSnapshot<'_>) -> bool {
-    let losses = after.comparison.as_ref().map_or(&[][..], |comparison| comparison.snapshot_losses());
-    let [of_predecessor, of_earlier @ ..] = losses else { return false };
-    let negligible = after.extent.size.bytes / 10;
-    let kept = before.extent.size.bytes.saturating_sub(of_predecessor.size.bytes);
-    of_predecessor.base == before.sequence()
-        && kept <= negligible
-        && of_earlier.iter().any(|loss| loss.size.bytes <= negligible)
-}
-
 /// The losses of one client that an admin has confirmed by releasing their holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HoldReleases {
-    of_all: Option<LeaseId>,
-    by_series: BTreeMap<SeriesId, LeaseId>,
+    pub(super) of_all: Option<LeaseId>,
+    pub(super) by_series: BTreeMap<SeriesId, LeaseId>,
 }
 
 impl HoldReleases {
@@ -118,26 +85,33 @@ impl RecordSet {
 }
 
 impl ClientHolds {
-    /// Derives the holds of these jobs that an admin has not released.
-    pub fn of_jobs((records, ledger): (&RecordSet, &Ledger), client: &ClientId, jobs: &[Option<JobId>]) -> Self {
-        Self::with_damage((records, ledger), client, jobs, &ledger.incomplete_snapshots(client))
+    /// Derives the holds of the jobs whose policies ask for them.
+    pub fn by_policy((records, ledger): (&RecordSet, &Ledger), client: &ClientId) -> Self {
+        let selection = ledger.enrollment(client).and_then(|enrollment| SelectedPolicies::of(records, enrollment).ok());
+        let jobs = selection.map(|selection| RetentionByJob::of(&selection.layers()).jobs_with_holds());
+        Self::of_jobs((records, ledger), client, &jobs.unwrap_or_default())
     }
 
-    /// Like `of_jobs`, if exactly these snapshots were `damaged`.
-    pub(super) fn with_damage(
+    /// Derives the holds that the losses of these jobs cause, and that an admin has not released.
+    pub fn of_jobs((records, ledger): (&RecordSet, &Ledger), client: &ClientId, jobs: &[Option<JobId>]) -> Self {
+        let releases = records.released_holds(client);
+        Self::with_inputs((records, ledger), client, jobs, &releases, &ledger.incomplete_snapshots(client))
+    }
+
+    /// Like `of_jobs`, with these `releases`, and if exactly these snapshots were `damaged`.
+    pub(super) fn with_inputs(
         (records, ledger): (&RecordSet, &Ledger),
         client: &ClientId,
         jobs: &[Option<JobId>],
+        releases: &HoldReleases,
         damaged: &BTreeSet<SnapshotId>,
     ) -> Self {
-        let mut holds = Self::default();
-        if jobs.is_empty() {
-            return holds;
-        }
-        let MeasuredSeries { series: mut all_series, awaiting_measurement: pending } =
-            MeasuredSeries::with_damage((records, ledger), client, damaged);
-        holds.awaiting_measurement = pending;
-        all_series.retain(|(_, series), _| jobs.contains(&series.job()));
+        let mut measured = MeasuredSeries::with_inputs(ledger, client, releases, damaged);
+        measured
+            .series
+            .retain(|(repository, series), _| jobs.contains(&series.job()) && !records.is_storage_removed(repository));
+        let mut holds =
+            Self { awaiting_measurement: std::mem::take(&mut measured.awaiting_measurement), ..Self::default() };
         if !holds.awaiting_measurement.is_empty() {
             for other in
                 ledger.history(client).into_iter().filter(|snapshot| !jobs.contains(&snapshot.commit.series.job()))
@@ -145,64 +119,109 @@ impl ClientHolds {
                 holds.awaiting_measurement.remove(&other.id);
             }
         }
-        all_series.retain(|(repository, _), _| !records.is_storage_removed(repository));
-        let releases = records.released_holds(client);
-        for (key, series) in &mut all_series {
-            let released_through = releases.released_through(&key.1);
+
+        let mut signs = Vec::new();
+        for ((_, id), series) in &mut measured.series {
+            let released_through = releases.released_through(id);
             let changes = SeriesChanges::replay(ledger, series, released_through);
             for snapshot in series.iter_mut() {
                 snapshot.looks_attacked |= changes.attacked.contains(&snapshot.sequence());
                 snapshot.was_attacked |= snapshot.looks_attacked;
             }
-            let ended_attacks = EndedAttack::all_of(series);
-            holds.add_shrunk(series, &ended_attacks, released_through);
+            signs.extend(raising_signs(series, &changes));
             holds.add_lost_disks(series, released_through);
-            holds.add_replaced_disks(series, &ended_attacks, released_through);
-            holds.add_changed(series, &changes);
+            holds.add_replaced_disks(series, released_through);
+            holds.add_precautions(series, &changes);
             holds.add_mostly_excluded(series, released_through);
             holds.add_intact_predecessors(series);
-            holds.add_last_good(series);
-            holds.ended_attacks.insert(*key, ended_attacks.into_iter().map(|attack| attack.sequences).collect());
-            let is_held = |snapshot: &&MeasuredSnapshot<'_>| holds.held.contains_key(&snapshot.record.id);
-            let attacked = series.iter().filter(|snapshot| snapshot.looks_attacked).filter(is_held);
-            holds.held_and_attacked.extend(attacked.map(|snapshot| snapshot.record.id));
         }
-        holds.add_other_series(&all_series, &releases);
+        if !signs.is_empty() {
+            signs.extend(measured.series.values().flat_map(|series| joining_signs(series)));
+        }
+        let lockout = LockoutHold::of((records, ledger), client, releases, &measured);
+        signs.extend(lockout.iter().flat_map(|lockout| &lockout.signs));
+        holds.alarms = Alarm::all_of(signs);
+        if !holds.alarms.is_empty() || lockout.is_some() {
+            holds.add_alarms(ledger, client, damaged, lockout.as_ref());
+        }
         holds
     }
 
-    /// Whether the holds show that a snapshot is from after a loss. Its own findings may show that too.
-    pub(crate) fn is_after_loss(&self, snapshot: &SnapshotRecord) -> bool {
-        let key = (snapshot.repository, snapshot.commit.series);
-        let sequence = snapshot.commit.sequence;
-        let is_affected = self.affected_since.get(&key).is_some_and(|first| sequence >= *first);
-        let was_affected = self.ended_attacks.get(&key).into_iter().flatten().any(|attack| attack.contains(&sequence));
-        let is_backup = snapshot.original_time().is_none();
-        ((is_affected || was_affected) && is_backup) || self.held_and_attacked.contains(&snapshot.id)
+    /// The reasons for which alarms and lockouts keep a judged snapshot.
+    pub(crate) fn alarm_reasons(&self, snapshot: &SnapshotRecord) -> impl Iterator<Item = KeepReason> {
+        let taken_at = snapshot.taken_at();
+        self.kept_through.iter().filter(move |(_, through)| taken_at <= **through).map(|(reason, _)| *reason)
+    }
+
+    /// The result of [`Alarm::after`] for a judged snapshot.
+    pub(crate) fn alarm_before(&self, snapshot: &SnapshotRecord) -> Option<(AlarmMark, bool)> {
+        Alarm::after(&self.alarms, snapshot.commit.series, snapshot.taken_at())
+    }
+
+    /// Holds all snapshots up to each open alarm, keeps those up to a recent end, and names the last good ones.
+    fn add_alarms(
+        &mut self,
+        ledger: &Ledger,
+        client: &ClientId,
+        damaged: &BTreeSet<SnapshotId>,
+        lockout: Option<&LockoutHold>,
+    ) {
+        let mut entries = ledger.history_entries(client);
+        entries.retain(|entry| is_judged(entry.disposition) && entry.original.commit.complete);
+        let judged: Vec<_> = entries.iter().map(|entry| entry.judged_record()).collect();
+        let intact = || judged.iter().filter(|snapshot| !damaged.contains(&snapshot.id));
+        // The days are counted by backups, so a machine that has stopped loses nothing.
+        let newest_at = judged.last().map(|newest| ledger.corrected_time(newest.at)).unwrap_or_default();
+        let is_recent = |at: UnixMillis| newest_at.millis_since(ledger.corrected_time(at)) <= KEEP_AFTER_CHANGE_MS;
+        let is_back_only_in_damage = |sign: &LossSign| {
+            let has_data = |at| intact().any(|later| later.commit.series == sign.series && later.at >= at);
+            sign.raised_at.is_some() && sign.kind != LossKind::LockedOut && !sign.back_at.is_none_or(has_data)
+        };
+
+        let mut kept = Vec::new();
+        for alarm in &self.alarms {
+            if alarm.is_open() {
+                kept.push((KeepReason::Alarm, alarm.last_event_at()));
+            } else if is_recent(alarm.last_event_at()) || alarm.signs().iter().any(is_back_only_in_damage) {
+                kept.push((KeepReason::AfterAlarm, alarm.last_event_at()));
+            }
+        }
+        if let Some(LockoutHold { replaced_at, signs }) = lockout {
+            let is_open = signs.iter().any(|sign| sign.back_at.is_none() && !sign.is_released);
+            match *replaced_at {
+                None => kept.push((KeepReason::Lockout, UnixMillis(u64::MAX))),
+                Some(at) if is_open => kept.push((KeepReason::Lockout, at)),
+                Some(at) if is_recent(at) => kept.push((KeepReason::AfterAlarm, at)),
+                Some(_) => {}
+            }
+        }
+        kept.sort_unstable();
+        self.kept_through = kept.into_iter().collect();
+
+        let Some(proposed) = Alarm::proposed(&self.alarms) else { return };
+        let reason =
+            if proposed.kind() == LossKind::Deleted { KeepReason::BeforeDeletion } else { KeepReason::BeforeChange };
+        for series in proposed.open_series() {
+            let is_good = |snapshot: &SnapshotRecord| {
+                snapshot.commit.series == series
+                    && !self.alarm_before(snapshot).is_some_and(|(_, is_excluded)| is_excluded)
+            };
+            let last_good = intact().rfind(|snapshot| is_good(snapshot));
+            let last_good = last_good.or_else(|| judged.iter().rfind(|snapshot| is_good(snapshot)));
+            self.held.extend(last_good.map(|snapshot| (snapshot.id, reason)));
+        }
     }
 
     /// A damaged snapshot may lack the data for which it is held, so the last intact one before it is held too.
-    pub(super) fn add_intact_predecessors(&mut self, series: &[MeasuredSnapshot<'_>]) {
+    fn add_intact_predecessors(&mut self, series: &[MeasuredSnapshot<'_>]) {
         for (index, damaged) in series.iter().enumerate() {
             if !damaged.is_judged || damaged.is_good {
                 continue;
             }
             let Some(reason) = self.held.get(&damaged.record.id).copied() else { continue };
-            let has_its_data = |earlier: &MeasuredSnapshot<'_>| damaged.looks_attacked || !earlier.looks_attacked;
-            if let Some(intact) = series[..index].iter().rfind(|earlier| earlier.is_intact() && has_its_data(earlier)) {
+            if let Some(intact) = series[..index].iter().rfind(|earlier| earlier.is_intact()) {
                 self.held.entry(intact.record.id).or_insert(reason);
             }
-        }
-    }
-
-    /// If the snapshots since a restore are all damaged or forgotten, the last one before the attack stays. It gets no
-    /// hold, whose alert would advise restoring old files over the current ones.
-    fn add_last_good(&mut self, series: &[MeasuredSnapshot<'_>]) {
-        let mut intact = series.iter().rev().filter(|snapshot| snapshot.is_intact());
-        let Some(attacked) = intact.next().filter(|newest| newest.looks_attacked) else { return };
-        if let Some(good) = intact.find(|snapshot| !snapshot.looks_attacked) {
-            self.kept_without_alert.insert(good.record.id);
-            self.attacked_series.push((good.record.commit.series.job(), attacked.record.at, good.record.at));
         }
     }
 
@@ -221,19 +240,6 @@ impl ClientHolds {
             self.kept_without_alert.insert(before.record.id);
         }
         false
-    }
-
-    /// Keeps a snapshot of an ended attack for a while, in place of a hold for its size. It may have files that were
-    /// created during the attack, and that the restore has not brought back.
-    pub(super) fn keep_after_attack(
-        &mut self,
-        series: &[MeasuredSnapshot<'_>],
-        snapshot: &MeasuredSnapshot<'_>,
-        attack: &EndedAttack,
-    ) {
-        if series.last().is_some_and(|last| last.record.at.millis_since(attack.ended_at) <= KEEP_AFTER_CHANGE_MS) {
-            self.kept_without_alert.insert(snapshot.record.id);
-        }
     }
 
     /// Holds the snapshots from which a change of the policy has left almost nothing, until that is undone.
@@ -257,59 +263,10 @@ impl ClientHolds {
         }
     }
 
-    /// Holds the snapshots whose data later backups have replaced.
-    ///
-    /// A snapshot that is held already keeps its reason, which says more, unless that is a missing disk and the data
-    /// was also replaced. Beyond the limit the oldest holds stay.
-    fn add_changed(&mut self, series: &[MeasuredSnapshot<'_>], changes: &SeriesChanges) {
-        let holders =
-            changes.bases_to_hold().into_iter().filter_map(|held| snapshot_carrying_hold(series, held)).collect();
-        for id in judged_ids(series, &holders).take(limits::HOLDS_MAX) {
-            let reason = self.held.entry(id).or_insert(KeepReason::BeforeChange);
-            let position = series.iter().position(|snapshot| snapshot.record.id == id);
-            if reason.is_for_gap() && position.is_some_and(|index| sign_of_attack(series, index).is_some()) {
-                *reason = KeepReason::BeforeChange;
-            }
-        }
+    /// Keeps the snapshots before changes that raise no alarm, or none yet.
+    fn add_precautions(&mut self, series: &[MeasuredSnapshot<'_>], changes: &SeriesChanges) {
         self.kept_without_alert.extend(judged_ids(series, &changes.partly_lost_bases()));
         self.kept_without_alert.extend(judged_ids(series, &changes.before_wiped_directories()).take(limits::HOLDS_MAX));
         self.before_exclusion.extend(judged_ids(series, &changes.before_exclusions()));
-    }
-
-    /// Holds the last snapshot before each sudden shrinking of the series.
-    ///
-    /// Beyond the limit the oldest holds stay, because each of them is larger than all later snapshots.
-    fn add_shrunk(
-        &mut self,
-        series: &[MeasuredSnapshot<'_>],
-        ended_attacks: &[EndedAttack],
-        released_through: Option<LeaseId>,
-    ) {
-        let mut held = Vec::new();
-        for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
-            let Some(cause) = cause_of_shrinking(series, index) else { continue };
-            let shrunk = &series[index + 1 + cause];
-            let is_released = Some(shrunk.record.commit.lease) <= released_through;
-            if is_released || is_restore_of_earlier_data(&series[index + cause], shrunk) {
-                continue;
-            }
-
-            let is_as_large =
-                |(later, expected): &(&MeasuredSnapshot<'_>, _)| is_about_as_large(*expected, later.extent.size);
-            // An intact snapshot of the same size between this one and the loss is held instead.
-            let mut until_loss = with_expected_sizes(series, index).take(cause).filter(is_as_large);
-            let is_taken_over = until_loss.any(|(later, _)| later.is_intact());
-            let after_loss = with_expected_sizes(series, index).skip(cause);
-            let regrown = after_loss.filter(is_as_large).map(|(later, _)| later);
-            if is_taken_over || !self.needs_hold(before, regrown) {
-                continue;
-            }
-
-            match ended_attacks.iter().find(|attack| attack.includes(before)) {
-                Some(attack) => self.keep_after_attack(series, before, attack),
-                None => held.push((before.record.id, KeepReason::BeforeShrinking)),
-            }
-        }
-        self.held.extend(held.into_iter().take(limits::HOLDS_MAX));
     }
 }

@@ -12,7 +12,7 @@ use protocol::{
 };
 
 use super::{HOLDS_FIELD, KeepRules};
-use crate::policy::{self, JobKey, PolicyLayers, Values, keep_rules::wants_holds};
+use crate::policy::{self, JobKey, PolicyLayers, Values};
 
 /// The rules of all jobs of one machine.
 #[derive(Debug, Clone)]
@@ -51,7 +51,7 @@ impl RetentionByJob {
 
     fn from_values(all: BTreeMap<JobName, Values>) -> Self {
         let rules = |(job, values): (JobName, Values)| {
-            (job.id(), JobRetention { job, keep: KeepRules::of(&values), wants_holds: wants_holds(&values) })
+            (job.id(), JobRetention { job, keep: KeepRules::of(&values), wants_holds: values.retention_holds })
         };
         Self(all.into_iter().map(rules).collect())
     }

@@ -16,7 +16,7 @@ use protocol::{
     },
 };
 
-use super::{ClientHolds, KeepReason, MeasuredBackup, SeriesChanges, is_judged};
+use super::{HoldReleases, MeasuredBackup, SeriesChanges, is_judged};
 use crate::{Ledger, RecordSet};
 
 /// A snapshot whose extent is known.
@@ -57,6 +57,11 @@ impl MeasuredSnapshot<'_> {
     /// The data of its predecessor that the policy has excluded.
     pub fn excluded_data(&self) -> TreeSize {
         self.excluded.as_ref().map(|excluded| excluded.data).unwrap_or_default()
+    }
+
+    /// The sequence number of the last good snapshot before an alarm, if it has that data again.
+    pub fn returns_to(&self) -> Option<u64> {
+        self.comparison.as_ref()?.returns_to()
     }
 
     /// Whether retention judges it, and it is not damaged.
@@ -104,16 +109,16 @@ impl<'a> MeasuredSeries<'a> {
     /// Sorts a client's measured snapshots into their series. A judged and undamaged snapshot that is not measured yet
     /// becomes pending, together with the last measured one before it.
     pub fn of((records, ledger): (&RecordSet, &'a Ledger), client: &'a ClientId) -> Self {
-        Self::with_damage((records, ledger), client, &ledger.incomplete_snapshots(client))
+        Self::with_inputs(ledger, client, &records.released_holds(client), &ledger.incomplete_snapshots(client))
     }
 
-    /// Like `of`, if exactly these snapshots were `incomplete`.
-    pub fn with_damage(
-        (records, ledger): (&RecordSet, &'a Ledger),
+    /// Like `of`, with these `releases`, and if exactly these snapshots were `incomplete`.
+    pub fn with_inputs(
+        ledger: &'a Ledger,
         client: &'a ClientId,
+        releases: &HoldReleases,
         incomplete: &BTreeSet<SnapshotId>,
     ) -> Self {
-        let releases = records.released_holds(client);
         let mut all = Self::default();
         // For each series, whether its previous snapshot is measured. Otherwise a loss may hide in the gap.
         let mut is_measured = BTreeMap::new();
@@ -174,15 +179,7 @@ impl SeriesChanges {
             forgotten.is_skipped_as_base = true;
         }
         let released_through = records.released_holds(&snapshot.client).released_through(&snapshot.commit.series);
-        let mut changes = Self::replay(ledger, &series, released_through);
-
-        if !all.is_empty() {
-            let jobs: Vec<_> = all.keys().map(|(_, id)| id.job()).chain([snapshot.commit.series.job()]).collect();
-            let held = ClientHolds::of_jobs((records, ledger), &snapshot.client, &jobs).held;
-            series.retain(|earlier| held.get(&earlier.record.id) == Some(&KeepReason::BesideLoss));
-            changes.held_beside_loss = series.iter().map(MeasuredSnapshot::sequence).collect();
-        }
-        changes
+        Self::replay(ledger, &series, released_through)
     }
 
     /// Replays the snapshots of a series, starting from its stored summary if it has one. `released_through` is the
@@ -204,8 +201,16 @@ impl SeriesChanges {
                 is_released: Some(snapshot.record.commit.lease) <= released_through,
                 excluded: snapshot.excluded.as_ref(),
                 adopts_new_defaults: snapshot.adopts_new_defaults,
+                ends_holds_from: snapshot.returns_to().map(|restored| first_hold_ended_by(series, restored)),
             });
         }
         changes
     }
+}
+
+/// The lowest sequence number whose hold ends with a return to the snapshot `restored`. If that was under no hold, all
+/// do, because the smaller losses before it were held only together with the later one.
+pub(super) fn first_hold_ended_by(series: &[MeasuredSnapshot<'_>], restored: u64) -> u64 {
+    let is_under_hold = series.iter().any(|snapshot| snapshot.sequence() == restored && snapshot.looks_attacked);
+    if is_under_hold { restored } else { 0 }
 }

@@ -7,21 +7,20 @@
 //! admin has accepted it, and it never displaces an ordinary snapshot. Those displace the accepted imports of their own
 //! series, which are rewritten snapshots without a link. One with a link is judged by the record of its original.
 
-mod backup_change;
 mod changes;
 mod disks;
-mod ended_attacks;
 mod evidence;
 mod exclusions;
 mod holds;
 mod jobs;
 mod last_consistent;
-mod loss_periods;
+mod lockout;
 mod measured;
-mod other_series;
 mod partial;
+mod returns;
 mod rules;
 mod signed;
+mod signs;
 #[cfg(test)]
 mod tests;
 pub mod thresholds;
@@ -45,6 +44,7 @@ pub use self::{
     holds::{ClientHolds, HoldReleases},
     jobs::RetentionByJob,
     partial::PartialChange,
+    returns::AwaitedReturn,
     rules::{DatedSnapshot, KeepReason},
     signed::{SignedCommits, SignedFacts},
 };
@@ -61,6 +61,11 @@ pub use crate::{
 
 /// The override by which a preview treats all imports as accepted. It is not a policy field.
 pub const ACCEPT_IMPORTS: &str = "accept_imports";
+
+/// The override by which a preview releases the holds of the series with this id. It is not a policy field either.
+pub const RELEASE_SERIES: &str = "release_series";
+/// A lease that follows all others.
+const LAST_LEASE: LeaseId = LeaseId { incarnation: u32::MAX, index: u64::MAX };
 
 /// Whether any policy sets a field that `is_wanted` names.
 pub fn any_policy_sets(records: &RecordSet, is_wanted: impl Fn(&str) -> bool) -> bool {
@@ -121,12 +126,14 @@ impl RetentionHistory {
         check_fields_are_readable(&layers)?;
 
         let (accepting, overrides): (Vec<_>, Vec<_>) = overrides.iter().partition(|(name, _)| name == ACCEPT_IMPORTS);
-        let accepted = if accepting.is_empty() {
-            records.accepted_imports(client)
-        } else {
-            // A preview accepts the imports of every lease.
-            Some(LeaseId { incarnation: u32::MAX, index: u64::MAX })
-        };
+        let accepted = if accepting.is_empty() { records.accepted_imports(client) } else { Some(LAST_LEASE) };
+        let (releasing, overrides): (Vec<_>, Vec<_>) =
+            overrides.into_iter().partition(|(name, _)| name == RELEASE_SERIES);
+        let mut releases = records.released_holds(client);
+        releases.by_series.extend(releasing.iter().filter_map(|(_, id)| Some((id.parse().ok()?, LAST_LEASE))));
+        if overrides.iter().any(|(name, value)| name == HOLDS_FIELD && value == "false") {
+            releases.of_all = Some(LAST_LEASE);
+        }
         if let Some((name, _)) = overrides.iter().find(|(name, _)| !depends_on(name)) {
             return Err(Failure::invalid(format!(
                 "{name} has no effect on retention: give keep_*, time_zone or {HOLDS_FIELD}"
@@ -145,8 +152,9 @@ impl RetentionHistory {
 
         let jobs = rules.jobs_with_holds();
         let damaged = ledger.incomplete_snapshots(client);
-        let holds_with =
-            |damaged: &BTreeSet<SnapshotId>| ClientHolds::with_damage((records, ledger), client, &jobs, damaged);
+        let holds_with = |damaged: &BTreeSet<SnapshotId>| {
+            ClientHolds::with_inputs((records, ledger), client, &jobs, &releases, damaged)
+        };
         Ok(Self {
             client: *client,
             policy_entry: ledger.policy_entry(),
@@ -209,6 +217,10 @@ impl RetentionHistory {
                 reasons.insert(KeepReason::LastConsistent);
             }
             reasons.extend(self.holds.held.get(id));
+            reasons.extend(self.holds.alarm_reasons(snapshot));
+            if self.holds.held.contains_key(id) || reasons.contains(&KeepReason::Lockout) {
+                reasons.remove(&KeepReason::Alarm);
+            }
 
             // The other reasons are precautions. Only the first is given, and only if nothing else keeps the snapshot.
             match by_client.get(id) {

@@ -29,83 +29,26 @@ pub struct PartialChange {
 }
 
 impl PartialChange {
-    /// The amount of this measure to record, with the part of it that is unusual. Returns `None` if the amount is too
-    /// small to matter. `usual` is `None` while nothing is known about the series, and then nothing is unusual.
-    pub(super) fn judge(&self, measure: Measure, usual: Option<u64>) -> Option<ChangeAmount> {
-        let (seen, replaced, notable) = match measure {
+    /// The amount of this measure that has replaced earlier data, and the least that is notable.
+    pub(super) fn replaced_and_notable(&self, measure: Measure) -> (u64, u64) {
+        match measure {
             Measure::EncryptedFiles => {
-                let FileCounts { all, encrypted } = self.files;
                 // Each replaced file has lost a chunk, which the orchestrator sees for itself.
-                let replaced = if self.is_count_comparable { encrypted.min(self.lost_chunks) } else { 0 };
-                (encrypted, replaced, notable_encrypted_files(all))
+                let replaced = if self.is_count_comparable { self.files.encrypted.min(self.lost_chunks) } else { 0 };
+                (replaced, notable_encrypted_files(self.files.all))
             }
-            Measure::WipedChunks => {
-                // Deleting a directory to save space must save it.
-                let replaced = self.wiped_chunks.min(self.gained_chunks);
-                (replaced, replaced, NOTABLE_WIPED_CHUNKS)
-            }
-        };
-        let is_unusual = replaced >= notable && usual.is_some_and(|usual| !is_similar(usual, replaced));
-        // Beside the hold of another series, even one encrypted file shows that an attack has reached this one.
-        let has_encrypted_file = measure == Measure::EncryptedFiles && replaced > 0;
-        (has_encrypted_file || is_similar(seen, notable))
-            .then_some(ChangeAmount { seen, unusual: if is_unusual { replaced } else { 0 } })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The counts of files in one backup, and the usual number of encrypted ones.
-    struct Files {
-        all: u64,
-        encrypted: u64,
-        lost: u64,
-        usual: Option<u64>,
-    }
-
-    fn unusual_files(Files { all, encrypted, lost, usual }: Files) -> u64 {
-        let files = FileCounts { all, encrypted };
-        let change = PartialChange { files, is_count_comparable: true, lost_chunks: lost, ..PartialChange::default() };
-        change.judge(Measure::EncryptedFiles, usual).unwrap_or_default().unusual
-    }
-
-    #[test]
-    fn encrypted_files_are_unusual_if_they_are_many_and_new_for_the_series() {
-        assert_eq!(unusual_files(Files { all: 100_000, encrypted: 200, lost: 200, usual: Some(0) }), 200);
-        assert_eq!(
-            unusual_files(Files { all: 10, encrypted: 10, lost: 10, usual: Some(0) }),
-            10,
-            "they are few, but most"
-        );
-        assert_eq!(unusual_files(Files { all: 1000, encrypted: 10, lost: 10, usual: Some(0) }), 0);
-        assert_eq!(
-            unusual_files(Files { all: 1000, encrypted: 200, lost: 3, usual: Some(0) }),
-            0,
-            "the orchestrator sees no such loss"
-        );
-        assert_eq!(
-            unusual_files(Files { all: 1000, encrypted: 200, lost: 200, usual: Some(150) }),
-            0,
-            "an encrypted folder is in daily use"
-        );
-        assert_eq!(unusual_files(Files { all: 1000, encrypted: 200, lost: 200, usual: None }), 0);
-    }
-
-    #[test]
-    fn a_few_encrypted_files_are_recorded_if_they_have_replaced_data() {
-        let files = FileCounts { all: 3, encrypted: 2 };
-        for (lost_chunks, expected) in [(2, Some(ChangeAmount { seen: 2, unusual: 0 })), (0, None)] {
-            let change = PartialChange { files, is_count_comparable: true, lost_chunks, ..PartialChange::default() };
-            assert_eq!(change.judge(Measure::EncryptedFiles, Some(0)), expected);
+            // Deleting a directory to save space must save it.
+            Measure::WipedChunks => (self.wiped_chunks.min(self.gained_chunks), NOTABLE_WIPED_CHUNKS),
         }
     }
 
-    #[test]
-    fn the_first_count_after_an_upgrade_is_never_unusual() {
-        let files = FileCounts { all: 1000, encrypted: 200 };
-        let change = PartialChange { files, lost_chunks: 200, ..PartialChange::default() };
-        assert_eq!(change.judge(Measure::EncryptedFiles, Some(0)), Some(ChangeAmount { seen: 200, unusual: 0 }));
+    /// The amount of this measure to record, unless it is too small to matter.
+    pub(super) fn amount(&self, measure: Measure, is_unusual: bool) -> Option<ChangeAmount> {
+        let (replaced, notable) = self.replaced_and_notable(measure);
+        let seen = if measure == Measure::EncryptedFiles { self.files.encrypted } else { replaced };
+        // Even one encrypted file shows when an attack has begun, and which jobs it has reached.
+        let has_encrypted_file = measure == Measure::EncryptedFiles && replaced > 0;
+        (has_encrypted_file || is_similar(seen, notable))
+            .then_some(ChangeAmount { seen, unusual: if is_unusual { replaced } else { 0 } })
     }
 }

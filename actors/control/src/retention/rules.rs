@@ -65,14 +65,18 @@ pub enum KeepReason {
     Damaged,
     /// Retention is paused for this client.
     Paused,
-    /// It is held, because its series then shrank to less than half.
-    BeforeShrinking,
+    /// It is the last good snapshot of its series before much data disappeared.
+    BeforeDeletion,
     /// It is held, because it is the last one with a source or disk that is missing now.
     BeforeMissingSource,
-    /// It is held, because its series then lost most of its data or had files encrypted, and that is unusual.
+    /// It is the last good snapshot of its series before data was replaced or encrypted.
     BeforeChange,
-    /// It is held, because its series then had files encrypted or lost most of its data while another series lost data.
-    BesideLoss,
+    /// The machine had it when an alarm was raised that is still open.
+    Alarm,
+    /// The machine had it when it was locked out, and has not been recovered.
+    Lockout,
+    /// The machine had it when an alarm or a lockout ended, in the last 30 days.
+    AfterAlarm,
     /// It is held, because a change of the policy then excluded nearly all of its data.
     MostlyExcluded,
     /// A change of the policy has excluded a part of it in the last 30 days, which causes no alert.
@@ -101,6 +105,20 @@ impl KeepReason {
     /// Whether this is a hold after which the backups lack only a source, a disk or excluded files.
     pub(crate) fn is_for_gap(self) -> bool {
         matches!(self, Self::BeforeMissingSource | Self::MostlyExcluded)
+    }
+
+    /// The reasons that are holds, which last until the data is back or an admin releases them.
+    pub const HOLDS: [Self; 6] = [
+        Self::BeforeDeletion,
+        Self::BeforeMissingSource,
+        Self::BeforeChange,
+        Self::Alarm,
+        Self::Lockout,
+        Self::MostlyExcluded,
+    ];
+
+    pub(crate) fn is_hold(self) -> bool {
+        Self::HOLDS.contains(&self)
     }
 
     /// Whether a review gives this reason for a snapshot.
@@ -133,10 +151,12 @@ impl fmt::Display for KeepReason {
             Self::Unreadable => "commit cannot be read",
             Self::Damaged => "damaged",
             Self::Paused => "retention is paused",
-            Self::BeforeShrinking => "held: later backups shrank to less than half",
+            Self::BeforeDeletion => "held: later backups shrank to less than half",
             Self::BeforeMissingSource => "held: later backups lack a source or disk",
             Self::BeforeChange => "held: later backups lack most of its data",
-            Self::BesideLoss => "held: later backups replaced files during another hold",
+            Self::Alarm => "held: from before an open alarm",
+            Self::Lockout => "held: pinned by the lockout",
+            Self::AfterAlarm => "kept for 30 days after an alarm or lockout",
             Self::MostlyExcluded => "held: the policy now excludes nearly all of its data",
             Self::BeforeExclusion => "has files that the policy now excludes",
             Self::AtRisk => "later backups lack much of its data",

@@ -4,6 +4,12 @@
 
 use protocol::replicated::TreeSize;
 
+/// The milliseconds of a day.
+pub(crate) const DAY_MS: u64 = 86_400_000;
+/// A kind of change is a habit if it was also seen this much earlier or later. A slow attack must not be one.
+pub(crate) const HABIT_MS: u64 = 14 * DAY_MS;
+/// The number of encrypted files that is notable however many files there are.
+pub(super) const NOTABLE_ENCRYPTED_FILES: u64 = 20;
 /// A series that was smaller than this by one measure loses nothing notable by that measure.
 pub const TINY_SIZE: TreeSize = TreeSize { chunks: 20, bytes: 100_000 };
 /// A change of less than one part in this many is ignored.
@@ -16,7 +22,7 @@ pub fn is_tiny(size: TreeSize) -> bool {
 
 /// The number of encrypted files that is notable among `all` files: 20, or from 5 on if they are the majority.
 pub fn notable_encrypted_files(all: u64) -> u64 {
-    (all / 2 + 1).clamp(5, 20)
+    (all / 2 + 1).clamp(5, NOTABLE_ENCRYPTED_FILES)
 }
 
 /// Whether so little is left of an amount that it counts as lost.
@@ -36,7 +42,7 @@ pub(super) fn is_undone(lost: TreeSize, missing: TreeSize) -> bool {
 }
 
 /// Whether an earlier amount is large enough to make this one unsurprising.
-pub(super) fn is_similar(earlier: u64, amount: u64) -> bool {
+pub(crate) fn is_similar(earlier: u64, amount: u64) -> bool {
     earlier >= amount - amount / 3
 }
 

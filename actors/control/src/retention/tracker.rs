@@ -16,11 +16,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     MeasuredBackup,
-    thresholds::{self, NOTABLE_DIVISOR, is_similar},
+    thresholds::{self, DAY_MS, NOTABLE_DIVISOR, is_similar},
 };
 
 const HOUR_MS: u64 = 3_600_000;
-pub(super) const DAY_MS: u64 = 24 * HOUR_MS;
 /// The time for which losses add up: five weekly slices and a day to spare.
 const WATCH_MS: u64 = 36 * DAY_MS;
 /// The time for which a loss shows what is usual. It covers two changes of a monthly dump.
@@ -30,7 +29,7 @@ const GROWTH_MEMORY_MS: u64 = 15 * DAY_MS;
 /// A loss that follows a similar one within this time continues it, even if hourly backups lie between them.
 pub(super) const CONTINUED_LOSS_MS: u64 = 36 * HOUR_MS;
 /// A small loss is a part of a large one that follows it within this time.
-pub(super) const RELATED_LOSS_MS: u64 = 2 * CONTINUED_LOSS_MS;
+const RELATED_LOSS_MS: u64 = 2 * CONTINUED_LOSS_MS;
 /// The changes that are remembered, which bounds the work for each snapshot.
 const CHANGES_MAX: usize = 64;
 /// The watched snapshots, and the passed ones, for each measure. Each may cost a comparison after a backup.
@@ -283,7 +282,7 @@ impl LossTracker {
         }
 
         let change = self.size_change(before, backup.size, loss);
-        let is_return = self.is_return_to_earlier_data(backup, change);
+        let is_return = backup.ends_holds_from.is_some() || self.is_return_to_earlier_data(backup, change);
         if change.is_notable_loss() && !thresholds::is_tiny(before) {
             let state = if is_return || !self.has_history {
                 Some(BaseState::Passed)
@@ -295,6 +294,11 @@ impl LossTracker {
             }
         }
         self.update_bases(backup, change);
+        for base in &mut self.bases {
+            if backup.ends_holds_from.is_some_and(|first| base.sequence >= first) {
+                base.state = BaseState::Passed;
+            }
+        }
         self.hold_lost_bases(backup);
         self.record_change(backup, change, is_return);
     }

@@ -4,24 +4,21 @@
 //! command and page.
 
 use protocol::{
-    format::tree::EntryContent, ids::SnapshotId, path::PathBuf, replicated::SnapshotRecord, time::UnixMillis,
+    ids::SnapshotId,
+    path::PathBuf,
+    replicated::{AlarmMark, SnapshotRecord},
+    time::UnixMillis,
 };
 
-use super::{SnapshotContents, UnreadableReason};
-use crate::retention::thresholds::is_lost;
+use super::UnreadableReason;
 
 /// A reason why a snapshot may not have the files that the user expects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SnapshotCaution {
     /// An earlier snapshot has data that this one lacks.
     Loss(Box<DataLoss>),
-    /// The search for losses has failed.
-    Uncompared {
-        /// The selected snapshot.
-        snapshot: SnapshotId,
-        /// The reason.
-        error: String,
-    },
+    /// Nobody has examined the snapshot for a loss, because the storage does not answer.
+    Uncompared(SnapshotId),
     /// Newer snapshots exist, but this reader cannot read them.
     NewerUnreadable {
         /// Their number.
@@ -71,32 +68,25 @@ pub struct OlderForPath {
 /// Data that an earlier snapshot has and a later one lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataLoss {
-    /// The evidence.
-    pub kind: LossKind,
-    /// The snapshot that has the data.
-    pub earlier: SnapshotRecord,
-    /// The snapshot that lacks it.
+    /// The alarm that the later snapshot comes after. Without one, it lacks only a source, a disk or excluded files.
+    pub alarm: Option<AlarmMark>,
+    /// The last snapshot of its series before the loss, unless the series began later.
+    pub earlier: Option<SnapshotRecord>,
+    /// The snapshot that lacks the data.
     pub later: SnapshotId,
-    /// The contents of the earlier snapshot, unless its manifest is unreadable.
-    pub before: Option<SnapshotContents>,
-    /// The same for the later one.
-    pub after: Option<SnapshotContents>,
-    /// Whether the earlier snapshot itself follows a loss, as when files were encrypted and then deleted. No advice may
-    /// lead to it then.
-    pub follows_loss: bool,
+    /// The evidence, if the two could be compared.
+    pub files: Option<LostFiles>,
 }
 
-/// The evidence for a loss.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LossKind {
-    /// The orchestrators hold the earlier snapshot.
-    Held,
-    /// The earlier snapshot is much larger.
-    Shrank,
-    /// The backup after the earlier snapshot stored most of the data anew.
-    Replaced,
-    /// The earlier snapshot is the last one before some that look attacked.
-    Attacked,
+/// The files of an earlier snapshot that a later one has replaced or lacks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LostFiles {
+    /// Their number.
+    pub count: u64,
+    /// Whether the comparison has stopped early, so that there may be more.
+    pub is_lower_bound: bool,
+    /// The first few.
+    pub examples: Vec<PathBuf>,
 }
 
 impl SnapshotCaution {
@@ -104,31 +94,16 @@ impl SnapshotCaution {
     pub fn loss(&self) -> Option<&DataLoss> {
         if let Self::Loss(loss) = self { Some(loss) } else { None }
     }
+
+    /// The same, if that makes "the newest" ambiguous, so that a person has to choose a moment.
+    pub fn alarming_loss(&self) -> Option<&DataLoss> {
+        self.loss().filter(|loss| loss.alarm.is_some())
+    }
 }
 
 impl DataLoss {
-    /// Whether the loss can affect one path, given its entries in the earlier and in the later snapshot.
-    pub fn affects(&self, before: Option<&EntryContent>, after: Option<&EntryContent>) -> bool {
-        match (before, after) {
-            (None, _) => false,
-            // The size of a snapshot says nothing about an edit of one file.
-            (Some(EntryContent::File { len: before, .. }), Some(EntryContent::File { len: after, .. }))
-                if self.kind == LossKind::Shrank =>
-            {
-                is_lost(*before, *after)
-            }
-            _ => before != after,
-        }
-    }
-
-    /// Whether the later snapshots lack only a source, a disk or excluded files.
-    pub fn is_gap(&self) -> bool {
-        self.kind == LossKind::Held && !self.earlier.is_held_for_loss()
-    }
-
-    /// Whether no source, no file and little data seems to be gone.
-    pub fn has_kept_its_size(&self) -> bool {
-        let Some((before, after)) = self.before.as_ref().zip(self.after.as_ref()) else { return false };
-        after.sources == before.sources && after.files >= before.files && !is_lost(before.bytes, after.bytes)
+    /// The id of the earlier snapshot.
+    pub fn earlier_id(&self) -> Option<SnapshotId> {
+        self.earlier.as_ref().map(|earlier| earlier.id)
     }
 }

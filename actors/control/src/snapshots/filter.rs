@@ -15,10 +15,8 @@ use super::{Moment, is_of_job};
 pub struct SnapshotFilter {
     /// The snapshot was taken at or after this time.
     pub since: Option<UnixMillis>,
-    /// The snapshot was taken at or before this time.
-    pub until: Option<UnixMillis>,
-    /// The snapshot belongs to the last good state, or precedes it. Only [`Self::moment`] can tell.
-    pub is_last_good: bool,
+    /// The snapshot counts at this moment, if the user has chosen one.
+    pub chosen_moment: Option<Moment>,
     /// The snapshot belongs to this job.
     pub job: Option<JobName>,
     /// Alternatives, of which one must apply. Each is a tag, or a comma-separated list of tags that are all required.
@@ -30,12 +28,12 @@ pub struct SnapshotFilter {
 impl SnapshotFilter {
     /// Whether there is no condition.
     pub fn is_empty(&self) -> bool {
-        *self == Self::default()
+        self.since.is_none() && self.moment() == Moment::Now && !self.names_snapshots()
     }
 
     /// The moment at which the machine is read.
     pub fn moment(&self) -> Moment {
-        if self.is_last_good { Moment::LastGood } else { self.until.map_or(Moment::Now, Moment::At) }
+        self.chosen_moment.unwrap_or_default()
     }
 
     /// Whether the filter asks for the snapshots of one job, tag or source, and not for the machine.
@@ -52,7 +50,7 @@ impl SnapshotFilter {
     pub fn accepts_record(&self, snapshot: &SnapshotRecord) -> bool {
         let time = snapshot.taken_at();
         self.since.is_none_or(|since| since <= time)
-            && self.until.is_none_or(|until| time <= until)
+            && !matches!(self.moment(), Moment::At(until) if time > until)
             && self.job.as_ref().is_none_or(|job| is_of_job(snapshot, job))
     }
 

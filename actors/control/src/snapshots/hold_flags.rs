@@ -2,10 +2,10 @@
 
 use protocol::{ids::ClientId, replicated::SnapshotRecord};
 
+use super::Alarm;
 use crate::{
     Ledger, RecordSet,
-    policy::SelectedPolicies,
-    retention::{ClientHolds, HoldReleases, RetentionByJob},
+    retention::{ClientHolds, HoldReleases, KeepReason},
 };
 
 /// The holds of one client, and their releases.
@@ -17,31 +17,30 @@ pub struct HoldFlags {
 }
 
 impl HoldFlags {
-    /// Derives the holds from the ledger alone. There are none unless the client's policy asks for them.
+    /// Derives the holds from the ledger alone.
     pub fn of(records: &RecordSet, ledger: &Ledger, client: &ClientId) -> Self {
-        let selection = ledger.enrollment(client).and_then(|enrollment| SelectedPolicies::of(records, enrollment).ok());
-        let jobs =
-            selection.map(|selection| RetentionByJob::of(&selection.layers()).jobs_with_holds()).unwrap_or_default();
-        let holds = ClientHolds::of_jobs((records, ledger), client, &jobs);
+        let holds = ClientHolds::by_policy((records, ledger), client);
         Self { client: *client, holds, released: records.released_holds(client) }
     }
 
-    /// Adds the marks that apply to a listed snapshot.
-    pub fn add_flags(&self, mut snapshot: SnapshotRecord) -> SnapshotRecord {
-        if let Some(reason) = self.holds.held.get(&snapshot.id) {
-            snapshot.more.set(SnapshotRecord::HELD, &());
-            if reason.is_for_gap() {
-                snapshot.more.set(SnapshotRecord::HELD_FOR_GAP, &());
-            }
+    /// Gives a listed snapshot the marks of the record by which it is `judged`. That of a replacement is its original's.
+    pub fn add_flags(&self, mut listed: SnapshotRecord, judged: &SnapshotRecord) -> SnapshotRecord {
+        let reason = self.holds.held.get(&judged.id);
+        let is_own = judged.client == self.client;
+        let is_confirmed = Some(judged.commit.lease) <= self.released.released_through(&judged.commit.series);
+        let flags = [
+            (SnapshotRecord::HELD, reason.is_some()),
+            (SnapshotRecord::HELD_FOR_GAP, reason.is_some_and(|reason| reason.is_for_gap())),
+            (SnapshotRecord::HELD_BY_ALARM, is_own && self.holds.alarm_reasons(judged).any(KeepReason::is_hold)),
+            (SnapshotRecord::LOSS_CONFIRMED, is_own && is_confirmed),
+            (SnapshotRecord::EXAMINED, !self.holds.awaiting_measurement.contains(&judged.id)),
+        ];
+        for (extension, _) in flags.into_iter().filter(|(_, is_set)| *is_set) {
+            listed.more.set(extension, &());
         }
-        if self.holds.is_after_loss(&snapshot) {
-            snapshot.more.set(SnapshotRecord::AFTER_LOSS, &());
+        if is_own {
+            Alarm::mark(&mut listed, self.holds.alarm_before(judged));
         }
-        if snapshot.client == self.client
-            && Some(snapshot.commit.lease) <= self.released.released_through(&snapshot.commit.series)
-        {
-            snapshot.more.set(SnapshotRecord::LOSS_CONFIRMED, &());
-        }
-        snapshot
+        listed
     }
 }

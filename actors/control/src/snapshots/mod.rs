@@ -4,6 +4,7 @@
 //! adds the steps that read from the storage.
 
 mod address;
+mod alarm;
 mod caution;
 #[cfg(test)]
 mod fallback_tests;
@@ -14,17 +15,17 @@ mod hold_flags;
 mod jobs;
 mod moment;
 mod relisting;
-mod replacement;
 mod select;
-mod shrinkage;
 mod state;
+mod statistics;
 #[cfg(test)]
 mod tests;
 mod unlisted;
 
 pub use self::{
     address::{SnapshotAddress, SnapshotRef},
-    caution::{DataLoss, LossKind, OlderForPath, SnapshotCaution},
+    alarm::{Alarm, LossSign, unusual_amounts},
+    caution::{DataLoss, LostFiles, OlderForPath, SnapshotCaution},
     fallbacks::{FallbackOriginal, fallback_originals, originals_of_rewrites},
     filter::{SnapshotFilter, in_time_order},
     forget::{ForgetSelection, has_expired_snapshots, leaves_no_complete_snapshot},
@@ -32,13 +33,12 @@ pub use self::{
     jobs::{JobNames, has_named_job, is_of_job, is_same_job, newest_of_each_job},
     moment::{Moment, has_earlier_good_state},
     relisting::{RewrittenSnapshot, SnapshotsToRelist, listed_originals, rewritten_snapshots},
-    replacement::{CommitTotals, last_before_replacement, rewrites_to_compare, series_up_to},
     select::{
         NoMatch, STRICT_PREFIX_DIGITS_MIN, find_by_prefix, find_forgotten, find_reviewed, latest_candidates,
         newest_of_other_series, partition_current,
     },
-    shrinkage::{ShrinkageSearch, SnapshotContents},
     state::{DataState, RetentionState},
+    statistics::{CommitTotals, signs_in_statistics},
     unlisted::{UnlistedSnapshot, UnreadableReason},
 };
 pub use crate::ledger::MarkedSnapshot;

@@ -16,8 +16,7 @@ pub enum Moment {
     Now,
     /// The snapshots count that were taken at or before this time.
     At(UnixMillis),
-    /// Each series ends at its held snapshot if it has a hold for lost or replaced data. No snapshot from the time of
-    /// an attack counts.
+    /// The snapshots count that no alarm has marked as being from after a loss (see [`super::Alarm`]).
     LastGood,
 }
 
@@ -28,7 +27,7 @@ impl Moment {
         match self {
             Self::Now => {}
             Self::At(time) => snapshots.retain(|snapshot| snapshot.taken_at() <= time),
-            Self::LastGood => keep_before_losses(&mut snapshots),
+            Self::LastGood => snapshots.retain(|snapshot| !snapshot.is_after_loss()),
         }
         snapshots
     }
@@ -58,44 +57,19 @@ pub fn has_earlier_good_state(listed: &[SnapshotRecord]) -> bool {
     Moment::LastGood.newest_of_each_series(listed) != Moment::Now.newest_of_each_series(listed)
 }
 
-/// Ends each series at its first hold for a loss, because a later held snapshot already lacks a part of the data.
-fn keep_before_losses(oldest_first: &mut Vec<&SnapshotRecord>) {
-    let mut ended_series = BTreeSet::new();
-    oldest_first.retain(|snapshot| {
-        let series = (snapshot.client, snapshot.repository, snapshot.commit.series);
-        if snapshot.is_after_loss() || ended_series.contains(&series) {
-            return false;
-        }
-        if snapshot.is_held_for_loss() {
-            ended_series.insert(series);
-        }
-        true
-    });
-}
-
 #[cfg(test)]
 mod tests {
-    use protocol::replicated::Findings;
-
     use super::*;
     use crate::snapshots::tests::{in_series, partial, snapshot};
 
-    /// Snapshots numbered from 1. Each word has a series, followed by the letters of its marks.
+    /// Snapshots numbered from 1. Each word has a series, and then `p` if it is partial or `x` if it is after a loss.
     fn listing(words: &str) -> Vec<SnapshotRecord> {
         let mut listed = Vec::new();
         for (number, word) in (1..).zip(words.split(' ')) {
             let record = if word.contains('p') { partial(number) } else { snapshot(number) };
             let mut record = in_series(record, word.as_bytes()[0]);
-            record.set_findings(&Findings { excluded: None, looks_attacked: word.contains('x') });
-            for (letter, extension) in [
-                ('h', SnapshotRecord::HELD),
-                ('g', SnapshotRecord::HELD_FOR_GAP),
-                ('l', SnapshotRecord::AFTER_LOSS),
-                ('c', SnapshotRecord::LOSS_CONFIRMED),
-            ] {
-                if word.contains(letter) {
-                    record.more.set(extension, &());
-                }
+            if word.contains('x') {
+                record.more.set(SnapshotRecord::AFTER_LOSS, &());
             }
             listed.push(record);
         }
@@ -108,23 +82,18 @@ mod tests {
 
     #[test]
     fn a_time_includes_the_snapshot_taken_at_it_whatever_its_marks() {
-        assert_eq!(newest(Moment::Now, "Ah B Ax B Ap"), [4, 3]);
-        assert_eq!(newest(Moment::At(UnixMillis(3)), "Ah B Ax B Ap"), [3, 2]);
+        assert_eq!(newest(Moment::Now, "A B Ax B Ap"), [4, 3]);
+        assert_eq!(newest(Moment::At(UnixMillis(3)), "A B Ax B Ap"), [3, 2]);
         assert_eq!(newest(Moment::At(UnixMillis(0)), "A B"), [0; 0]);
     }
 
     #[test]
     fn the_last_good_state_ends_each_series_before_its_loss() {
-        let cases: [(&str, &str, &[u64]); 9] = [
-            ("no hold", "A B A", &[3, 2]),
-            ("another job goes on", "Ah B Ax B", &[4, 1]),
-            ("two held jobs", "Ah Bh Ax Bx", &[2, 1]),
-            ("a loss in slices", "Ah Ah A Ax", &[1]),
-            ("encrypted and then deleted", "Ah Ahx Ax", &[1]),
-            ("a missing disk", "Ahg A", &[2]),
+        let cases: [(&str, &str, &[u64]); 4] = [
+            ("no alarm", "A B A", &[3, 2]),
+            ("two jobs", "A B Ax Bx", &[2, 1]),
             ("restored after an attack", "A Ax A", &[3]),
-            ("released", "Ac Axc", &[2]),
-            ("a series that began after the loss", "Ah Ax Bl", &[1]),
+            ("a series that began after the loss", "A Ax Bx", &[1]),
         ];
         for (case, words, expected) in cases {
             assert_eq!(newest(Moment::LastGood, words), expected, "{case}");

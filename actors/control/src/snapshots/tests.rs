@@ -225,64 +225,38 @@ fn forgetting_selects_only_snapshots_whose_disposition_would_change() {
     assert_eq!(selected(ForgetSelection { forgotten: true, skips_grace: true, ..Default::default() }), [4, 5]);
 }
 
-fn sized(files: u64, source: &str) -> Option<SnapshotContents> {
-    Some(SnapshotContents {
-        files,
-        bytes: files * 10,
-        sources: vec![source.into()],
+/// The number of the last good snapshot, if these statistics raise an alarm. Each has the files of a snapshot, the
+/// megabytes that it has and that it has added, and its newly encrypted files.
+fn last_good_by_statistics(all: &[SnapshotRecord], figures: &[(u64, u64, u64, u64)]) -> Option<u64> {
+    let totals = |(record, &(files, total, new, encrypted))| CommitTotals {
+        record,
+        stats: BackupStats { files, bytes_source: total << 20, bytes_new: new << 20, ..BackupStats::default() },
+        counts: FileCounts { all: files, encrypted },
         excluded: Default::default(),
-        is_of_policy: false,
-    })
-}
-
-/// Searches for the last of `all`. Returns the numbers of the snapshots that are found, and the count of manifests read.
-fn search_shrinkage(all: &[SnapshotRecord], contents: impl Fn(u64) -> Option<SnapshotContents>) -> (Vec<u64>, usize) {
-    let mut search = ShrinkageSearch::new(all, all.last().unwrap());
-    let mut reads = 0;
-    while !search.manifests_to_read().is_empty() {
-        for snapshot in search.manifests_to_read() {
-            search.record(snapshot.id, contents(snapshot.commit.sequence));
-            reads += 1;
-        }
-    }
-    (numbers(search.finish()), reads)
-}
-
-/// The snapshots that are found in one series whose snapshots have these numbers of files.
-fn larger_than_last(files: &[u64]) -> Vec<u64> {
-    let all: Vec<_> = (0..files.len() as u8).map(snapshot).collect();
-    search_shrinkage(&all, |number| sized(files[number as usize], "/home")).0
-}
-
-#[test]
-fn sudden_loss_names_the_last_snapshot_before_it() {
-    assert_eq!(larger_than_last(&[90, 100, 1]), [1]);
-    assert_eq!(larger_than_last(&[3, 0]), [0]);
-    assert_eq!(larger_than_last(&[100, 30, 1, 1]), [1, 0], "one backup ran in the middle of the deletion");
-    for harmless in [&[100][..], &[100, 50], &[3, 1], &[100, 1, 95], &[100, 90, 80, 70, 60, 50, 45, 40, 35]] {
-        assert!(larger_than_last(harmless).is_empty(), "{harmless:?}");
-    }
-}
-
-/// The snapshot that is named in a series, given the megabytes that each snapshot has and that it has added.
-fn before_replacement(all: &[SnapshotRecord], sizes: &[(u64, u64)]) -> Option<u64> {
-    let stats = |(total, new): &(u64, u64)| BackupStats {
-        files: 100,
-        bytes_source: total << 20,
-        bytes_new: new << 20,
-        ..BackupStats::default()
+        coverage: Default::default(),
     };
-    let series = series_up_to(all, all.last().unwrap());
-    let series: Vec<_> = series
-        .into_iter()
-        .zip(sizes)
-        .map(|(record, size)| (record, CommitTotals { stats: stats(size), ..CommitTotals::default() }))
-        .collect();
-    last_before_replacement(&series).map(|snapshot| snapshot.commit.sequence)
+    let series: Vec<_> = all.iter().zip(figures).map(totals).collect();
+    let alarms = Alarm::all_of(signs_in_statistics(&series).into_iter().map(|(_, sign)| sign).collect());
+    Some(Alarm::proposed(&alarms)?.good_until().0)
+}
+
+fn last_good_of(figures: impl IntoIterator<Item = (u64, u64, u64, u64)>) -> Option<u64> {
+    let figures: Vec<_> = figures.into_iter().collect();
+    last_good_by_statistics(&Vec::from_iter((0..figures.len() as u8).map(snapshot)), &figures)
 }
 
 #[test]
-fn unusual_replacement_names_the_last_snapshot_before_it() {
+fn statistics_show_a_sudden_loss() {
+    let last_good = |files: &[u64]| last_good_of(files.iter().map(|files| (*files, 0, 0, 0)));
+    assert_eq!(last_good(&[90, 100, 1]), Some(1));
+    assert_eq!(last_good(&[100, 30, 1, 1]), Some(0), "one backup ran in the middle of the deletion");
+    for harmless in [&[100][..], &[100, 50], &[3, 1], &[100, 1, 95], &[100, 90, 80, 70, 60, 50, 45, 40, 35]] {
+        assert_eq!(last_good(harmless), None, "{harmless:?}");
+    }
+}
+
+#[test]
+fn statistics_show_an_unusual_replacement() {
     const RENEWED: (u64, u64) = (10, 10);
     const QUIET: (u64, u64) = (10, 1);
     for (sizes, expected, case) in [
@@ -293,139 +267,31 @@ fn unusual_replacement_names_the_last_snapshot_before_it() {
         (&[RENEWED, RENEWED, RENEWED], None, "a daily dump"),
         (&[RENEWED, QUIET, RENEWED, QUIET, RENEWED, QUIET, RENEWED], None, "a weekly dump"),
     ] {
-        let all: Vec<_> = (0..sizes.len() as u8).map(snapshot).collect();
-        assert_eq!(before_replacement(&all, sizes), expected, "{case}");
+        assert_eq!(last_good_of(sizes.iter().map(|(total, new)| (100, *total, *new, 0))), expected, "{case}");
     }
-
-    let in_parts = [snapshot(0), snapshot(1), partial(2), snapshot(3)];
-    assert_eq!(before_replacement(&in_parts, &[RENEWED, QUIET, (4, 4), (10, 4)]), Some(1));
-    let much_later = SnapshotRecord { at: UnixMillis::of_day(31), ..snapshot(3) };
-    let long_ago = [snapshot(0), snapshot(1), snapshot(2), much_later];
-    assert_eq!(before_replacement(&long_ago, &[RENEWED, QUIET, RENEWED, QUIET]), None);
 }
 
 #[test]
-fn only_a_comparison_of_trees_clears_a_rewritten_snapshot() {
-    let all: Vec<_> = (0..5).map(snapshot).collect();
-    // The last snapshots have 10 MB and claim 9 MB of new data. A number marks a rewritten one, and is the
-    // megabytes that a comparison finds.
-    let named = |last: &[Option<u64>]| {
-        let totals = |new: u64, is_rewritten| {
-            let stats =
-                BackupStats { files: 100, bytes_source: 10 << 20, bytes_new: new << 20, ..BackupStats::default() };
-            CommitTotals { stats, is_rewritten, ..CommitTotals::default() }
-        };
-        let later = last.iter().map(|added| totals(9, added.is_some()));
-        let mut series: Vec<_> =
-            all.iter().zip([totals(10, false), totals(1, false)].into_iter().chain(later)).collect();
-        for (_, position) in rewrites_to_compare(&series) {
-            series[position].1.bytes_added = Some(last[position - 2].unwrap() << 20);
-        }
-        last_before_replacement(&series).map(|snapshot| snapshot.commit.sequence)
-    };
-    assert_eq!(named(&[Some(0)]), None, "the new data was removed");
-    assert_eq!(named(&[Some(9)]), Some(1), "an attack was rewritten, and its original is purged");
-    assert_eq!(named(&[None, Some(0), Some(0)]), Some(1), "rewrites do not make an attack usual");
-    assert_eq!(named(&[Some(0), None]), Some(2), "an attack follows a rewrite");
+fn statistics_show_where_the_encrypted_files_began() {
+    let last_good = |encrypted: [u64; 5]| last_good_of(encrypted.map(|count| (1000, 1000, 1, count)));
+    assert_eq!(last_good([0, 0, 0, 30, 0]), Some(2));
+    assert_eq!(last_good([0, 0, 2, 0, 84]), Some(1));
+    assert_eq!(last_good([0, 0, 0, 19, 0]), None);
+    assert_eq!(last_good([0, 30, 30, 30, 30]), None, "an encrypted folder is in daily use");
 }
 
 #[test]
-fn encrypted_files_name_the_last_snapshot_before_them_however_small_they_are() {
-    let all: Vec<_> = (0..4).map(snapshot).collect();
-    let stats = BackupStats { files: 1000, bytes_source: 1 << 30, bytes_new: 1 << 20, ..BackupStats::default() };
-    let named = |encrypted: [u64; 4]| {
-        let series = all.iter().zip(encrypted).map(|(record, encrypted)| {
-            (record, CommitTotals { stats, counts: FileCounts { all: 1000, encrypted }, ..CommitTotals::default() })
-        });
-        last_before_replacement(&series.collect::<Vec<_>>()).map(|snapshot| snapshot.commit.sequence)
-    };
-    assert_eq!(named([0, 0, 30, 0]), Some(1));
-    assert_eq!(named([0, 0, 19, 0]), None);
-    assert_eq!(named([0, 30, 30, 30]), None, "an encrypted folder is in daily use");
-}
-
-#[test]
-fn loss_is_found_in_a_long_series_with_few_reads() {
-    let all: Vec<_> = (0..250).map(snapshot).collect();
-    for last_full in 0..249 {
-        let (found, reads) = search_shrinkage(&all, |number| sized(if number <= last_full { 100 } else { 1 }, "/home"));
-        assert_eq!(found, [last_full]);
-        assert!(reads <= 40, "{reads}");
+fn statistics_show_no_loss_that_is_old_confirmed_or_examined() {
+    let figures = [(100, 10, 0, 0), (1, 0, 0, 0), (1, 0, 0, 0)];
+    let mut all = [snapshot(0), snapshot(1), snapshot(2)];
+    assert_eq!(last_good_by_statistics(&all, &figures), Some(0));
+    for mark in [SnapshotRecord::LOSS_CONFIRMED, SnapshotRecord::EXAMINED] {
+        let mut marked = all.clone();
+        marked[1].more.set(mark, &());
+        assert_eq!(last_good_by_statistics(&marked, &figures), None);
     }
-    assert_eq!(search_shrinkage(&all, |_| sized(100, "/home")), (vec![], 10));
-}
-
-#[test]
-fn unreadable_and_partial_snapshots_do_not_hide_a_loss() {
-    let all = [snapshot(0), partial(1), snapshot(2), snapshot(3), snapshot(4), snapshot(5)];
-    let contents = |number| match number {
-        0 | 1 => sized(100, "/home"),
-        5 => sized(1, "/home"),
-        _ => None,
-    };
-    assert_eq!(search_shrinkage(&all, contents).0, [0]);
-}
-
-#[test]
-fn held_snapshot_is_named_whatever_its_size_and_a_confirmed_loss_is_not() {
-    let mut all = [snapshot(0), snapshot(1), snapshot(2)];
-    all[0].more.set(SnapshotRecord::HELD, &());
-    assert_eq!(search_shrinkage(&all, |_| sized(100, "/home")).0, [0]);
-
-    let mut all = [snapshot(0), snapshot(1), snapshot(2)];
-    all[1].more.set(SnapshotRecord::LOSS_CONFIRMED, &());
-    assert!(search_shrinkage(&all, |number| sized(if number == 0 { 100 } else { 1 }, "/home")).0.is_empty());
-}
-
-#[test]
-fn other_series_counts_only_if_the_chosen_snapshot_covers_its_sources() {
-    let all = [in_series(snapshot(0), 2), in_series(snapshot(1), 3), snapshot(2)];
-    let contents = |number| match number {
-        0 => sized(100, "/home/ada"),
-        1 => sized(100, "/srv"),
-        _ => sized(1, "/home"),
-    };
-    assert_eq!(search_shrinkage(&all, contents).0, [0]);
-}
-
-#[test]
-fn series_with_more_sources_counts_unless_it_continues() {
-    let found = |all: &[SnapshotRecord], source: &str| {
-        let both = SnapshotContents {
-            files: 100,
-            bytes: 1000,
-            sources: vec!["/data".into(), "/home".into()],
-            excluded: Default::default(),
-            is_of_policy: false,
-        };
-        search_shrinkage(all, |number| if number < 10 { Some(both.clone()) } else { sized(1, source) }).0
-    };
-    let old = |number| in_series(snapshot(number), 2);
-    let replaced = [old(0), snapshot(10), snapshot(11)];
-    assert_eq!(found(&replaced, "/home"), [0]);
-    assert!(found(&replaced, "/home/ada").is_empty());
-    assert!(found(&[old(0), snapshot(10), old(1), snapshot(11)], "/home").is_empty());
-}
-
-#[test]
-fn dropped_sources_and_exclusions_of_a_policy_are_no_loss() {
-    let all = [in_series(snapshot(0), 2), snapshot(1)];
-    let found = |earlier: &[&str], later: SnapshotContents| {
-        let earlier =
-            SnapshotContents { sources: earlier.iter().copied().map(Into::into).collect(), ..sized(100, "/").unwrap() };
-        search_shrinkage(&all, |number| Some(if number == 0 { earlier.clone() } else { later.clone() })).0
-    };
-    let mut small = SnapshotContents { is_of_policy: true, ..sized(10, "/home").unwrap() };
-    assert!(found(&["/data", "/home"], small.clone()).is_empty());
-    assert_eq!(found(&["/home/ada"], small.clone()), [0]);
-    small.excluded.files = 90;
-    assert!(found(&["/home/ada"], small.clone()).is_empty());
-    small.excluded.files = 100;
-    assert_eq!(
-        found(&["/home/ada"], SnapshotContents { files: 0, ..small }),
-        [0],
-        "an empty snapshot restores nothing"
-    );
+    all[2].at = UnixMillis::of_day(31);
+    assert_eq!(last_good_by_statistics(&all, &figures), None);
 }
 
 fn job(name: &str) -> JobName {
@@ -461,13 +327,6 @@ fn forgetting_by_job_spares_the_other_jobs() {
     assert_eq!(selected("db", ForgetSelection { all: true, ..Default::default() }), [2, 3]);
     assert_eq!(selected("db", ForgetSelection { expired: true, ..Default::default() }), [2]);
     assert_eq!(selected("main", ForgetSelection { all: true, ..Default::default() }), [1]);
-}
-
-#[test]
-fn smaller_job_over_the_same_paths_is_no_loss() {
-    let contents = |number| sized(if number == 1 { 1000 } else { 10 }, "/home");
-    assert_eq!(search_shrinkage(&[snapshot(1), in_series(snapshot(2), 2)], contents).0, [1]);
-    assert!(search_shrinkage(&[snapshot(1), in_job(snapshot(2), "letters")], contents).0.is_empty());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use protocol::{ids::LeaseId, replicated::SnapshotRecord};
 
-use super::{SnapshotFilter, is_same_job};
+use super::{Moment, SnapshotFilter, is_same_job};
 
 /// The reason why a reader cannot read a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,7 +54,8 @@ impl UnlistedSnapshot {
     ) -> bool {
         let Some(record) = &self.record else {
             let mut earlier = listed.iter().filter(|snapshot| snapshot.commit.lease < self.lease);
-            let is_after_until = filter.until.is_some_and(|until| earlier.any(|snapshot| snapshot.taken_at() > until));
+            let is_after_until =
+                matches!(filter.moment(), Moment::At(until) if earlier.any(|snapshot| snapshot.taken_at() > until));
             return self.lease > selected.commit.lease && !is_after_until;
         };
 

@@ -4,10 +4,9 @@
 //! nodes that only the base has. So only the nodes that differ are read. The file chunks that lose references are the
 //! data that the snapshot lacks. Tree nodes do not count as lost, because they change with every timestamp.
 //!
-//! Small chunks are measured like the whole chunks that they replace, so that splitting neither begins nor prevents a
-//! hold. Their bytes are lost in groups of about that size, however little of a group has changed. By number, they are
-//! lost only as far as no others have taken their place. That tells a database that was encrypted from one that changes
-//! everywhere each day.
+//! Small chunks count as the whole chunks that they replace, so that a database does not outnumber the documents beside
+//! it. By number, they are lost only as far as no others have taken their place. That tells a database that was
+//! encrypted from one that changes everywhere each day.
 
 use std::collections::BTreeMap;
 
@@ -29,9 +28,6 @@ use crate::damage::{
 
 /// The chunks that a balance tracks before it turns to a sample of them: about 30 MB.
 const BALANCE_MAX: usize = 512 << 10;
-
-/// The groups of small chunks in a whole chunk. An edit is more likely to hit a long group, so one would be too few.
-const GROUPS_PER_CHUNK: u32 = 2;
 
 /// The replaced nodes that are examined for a loss of all their data: about 8 MB.
 const REPLACED_NODES_MAX: usize = 128 << 10;
@@ -96,8 +92,6 @@ pub struct TreeComparison {
     /// The further chunks that it lacks if no small chunks can take the place of others. A hold must not end because
     /// another database has appeared.
     pub edited_chunks: u64,
-    /// The lost bytes that were in small chunks.
-    pub split_bytes: u64,
     /// The tree nodes of the base that it lacks.
     pub lost_nodes: TreeSize,
     /// The file chunks of the base whose ids it lacks. Moved data can count too.
@@ -214,39 +208,36 @@ struct ComparisonTotals {
     chunks: ReferenceDeltas,
     /// The lists of small chunks and their wrappers, of which only the bytes count.
     split_nodes: ReferenceDeltas,
-    /// Groups of small chunks, with the references that each gains or loses, and the total number of their chunks.
-    groups: Vec<(Vec<ChunkId>, i32)>,
-    grouped_count: usize,
+    small_chunks: ReferenceDeltas,
     size: TreeSize,
     balance: ChunkBalance,
-    group_balance: ChunkBalance,
+    small_balance: ChunkBalance,
     /// The whole chunks for which the tree's small ones count, minus those of the base.
     split_growth: i64,
+    /// The small chunks in the lists that only the base has, and the whole chunks for which they count.
+    replaced_small_chunks: (u64, u64),
     lost_nodes: TreeSize,
     lost_ids: u64,
 }
 
 impl ComparisonTotals {
     fn pending_count(&self) -> usize {
-        self.nodes.0.len() + self.chunks.0.len() + self.split_nodes.0.len() + self.grouped_count
+        self.nodes.0.len() + self.chunks.0.len() + self.split_nodes.0.len() + self.small_chunks.0.len()
     }
 
-    /// Adds a list of small chunks. Their ids decide where a group ends, so an edit changes only its own group.
     fn add_small_chunks(&mut self, small_chunks: &[ChunkId], depth: SplitDepth, references: i32) {
-        self.split_growth += depth.whole_chunks(small_chunks.len()).cast_signed() * i64::from(references);
-        self.grouped_count += small_chunks.len();
-        let group_len = match self.group_balance.identity {
-            ChunkIdentity::Id => depth.chunks_per_whole() / GROUPS_PER_CHUNK,
-            ChunkIdentity::Length => 1,
-        };
-        let ends_group = |id: &ChunkId| hash_of(id).is_multiple_of(group_len.into());
-        self.groups.extend(small_chunks.split_inclusive(ends_group).map(|group| (group.to_vec(), references)));
+        let whole_chunks = depth.whole_chunks(small_chunks.len());
+        self.split_growth += whole_chunks.cast_signed() * i64::from(references);
+        self.small_chunks.add(small_chunks, references);
+        if references < 0 {
+            self.replaced_small_chunks.0 += small_chunks.len() as u64;
+            self.replaced_small_chunks.1 += whole_chunks;
+        }
     }
 
     /// Moves the waiting references into the sums. Returns false if the length of a chunk is unknown.
     async fn resolve_pending(&mut self, trees: &dyn TreeSource) -> Result<bool, Failure> {
-        let mut ids = [self.nodes.ids(), self.chunks.ids(), self.split_nodes.ids()].concat();
-        ids.extend(self.groups.iter().flat_map(|(small_chunks, _)| small_chunks));
+        let mut ids = [self.nodes.ids(), self.chunks.ids(), self.split_nodes.ids(), self.small_chunks.ids()].concat();
         ids.sort_unstable();
         ids.dedup();
         let lengths = trees.stored_lengths(&ids).await?;
@@ -265,16 +256,9 @@ impl ComparisonTotals {
             self.lost_ids = self.lost_ids.saturating_add(references.min(0).unsigned_abs().into());
             self.balance.add(&id, lengths[&id], references);
         }
-        self.grouped_count = 0;
-        for (small_chunks, references) in std::mem::take(&mut self.groups) {
-            let mut identity = blake3::Hasher::new();
-            let mut length = 0_u32;
-            for id in &small_chunks {
-                identity.update(&id.0);
-                length = length.saturating_add(lengths[id]);
-            }
-            add_references(&mut self.size, references, 0, length);
-            self.group_balance.add(&ChunkId(identity.finalize().into()), length, references);
+        for (id, references) in std::mem::take(&mut self.small_chunks.0) {
+            add_references(&mut self.size, references, 0, lengths[&id]);
+            self.small_balance.add(&id, lengths[&id], references);
         }
         Ok(true)
     }
@@ -299,12 +283,12 @@ pub async fn compare_trees(
         nodes: ReferenceDeltas::default(),
         chunks: ReferenceDeltas::default(),
         split_nodes: ReferenceDeltas::default(),
-        groups: Vec::new(),
-        grouped_count: 0,
+        small_chunks: ReferenceDeltas::default(),
         size: base_size,
         balance: ChunkBalance::new(identity, BALANCE_MAX),
-        group_balance: ChunkBalance::new(identity, BALANCE_MAX / 4),
+        small_balance: ChunkBalance::new(identity, BALANCE_MAX / 4),
         split_growth: 0,
+        replaced_small_chunks: (0, 0),
         lost_nodes: TreeSize::default(),
         lost_ids: 0,
     };
@@ -361,19 +345,16 @@ pub async fn compare_trees(
         return Ok(None);
     }
 
-    let ComparisonTotals { size, balance, group_balance, split_growth, lost_nodes, lost_ids, .. } = totals;
-    let split_lost = TreeSize { chunks: split_growth.min(0).unsigned_abs(), ..group_balance.lost() };
-    let changed_chunks = match identity {
-        ChunkIdentity::Id => group_balance.lost().chunks / u64::from(GROUPS_PER_CHUNK),
-        ChunkIdentity::Length => 0,
-    };
+    let ComparisonTotals { size, balance, small_balance, split_growth, lost_nodes, lost_ids, .. } = totals;
+    let split_lost = TreeSize { chunks: split_growth.min(0).unsigned_abs(), ..small_balance.lost() };
+    let (small_count, whole_count) = totals.replaced_small_chunks;
+    let changed_chunks = small_balance.lost().chunks.saturating_mul(whole_count) / small_count.max(1);
     let lost = balance.lost().plus(split_lost);
     let wiped: u64 = replaced.iter().filter(|node| balance.is_wiped(node)).map(|node| node.chunks).sum();
     Ok(Some(TreeComparison {
         size: TreeSize { chunks: size.chunks.saturating_add_signed(split_growth), ..size },
         lost,
         edited_chunks: changed_chunks.saturating_sub(split_lost.chunks),
-        split_bytes: split_lost.bytes,
         lost_nodes,
         lost_ids: lost_ids.saturating_add(split_lost.chunks),
         wiped: wiped.saturating_add(split_lost.chunks).min(lost.chunks),

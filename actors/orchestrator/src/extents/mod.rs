@@ -9,13 +9,13 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use control::retention::{MeasuredBackup, PartialChange, SeriesChanges, confirm_exclusion, is_judged};
+use control::retention::{AwaitedReturn, MeasuredBackup, PartialChange, SeriesChanges, confirm_exclusion, is_judged};
 use protocol::{
     failure::{Code, Failure},
     format::{commit::CommitBody, node::NodeNeeds},
     ids::{ChunkId, ClientId},
     limits,
-    replicated::{Command, Comparison, Coverage, Excluded, Extent, Findings, Loss, Measure, SnapshotRecord, TreeSize},
+    replicated::{Command, Comparison, Coverage, Excluded, Extent, Findings, Loss, SnapshotRecord, TreeSize},
     time::UnixMillis,
 };
 
@@ -200,7 +200,7 @@ async fn measure_and_record(
     trees.finder.begin_snapshot(snapshot);
     let Some((mut tree, coverage)) = trees.read_tree(judged).await.or_else(skip_if_permanent)? else { return Ok(None) };
     // The ledger has the comparison of the predecessor, because a proposal returns only after this node has applied it.
-    let (changes, released) = {
+    let (changes, awaited, released) = {
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();
         let mut stated = tree.excluded.take();
@@ -209,9 +209,10 @@ async fn measure_and_record(
             stated.base = ledger.original_sequence(&snapshot.client, &snapshot.repository, stated.base);
         }
         tree.excluded = stated.and_then(|stated| confirm_exclusion((&records, &ledger), snapshot, stated));
-        (SeriesChanges::before((&records, &ledger), snapshot), records.released_holds(&snapshot.client))
+        let awaited = AwaitedReturn::before((&records, &ledger), snapshot);
+        (SeriesChanges::before((&records, &ledger), snapshot), awaited, records.released_holds(&snapshot.client))
     };
-    let measured = measure_tree(trees, &tree, snapshot.at, predecessor, &changes, generation).await;
+    let measured = measure_tree(trees, &tree, snapshot.at, predecessor, (&changes, awaited), generation).await;
     let Some(SnapshotMeasurement { size, comparison, excluded }) = measured.or_else(skip_if_permanent)? else {
         return Ok(None);
     };
@@ -227,6 +228,7 @@ async fn measure_and_record(
         is_released: Some(snapshot.commit.lease) <= released.released_through(&snapshot.commit.series),
         excluded: excluded.as_ref(),
         adopts_new_defaults: changes.is_first_with_new_defaults(&extent.coverage),
+        ends_holds_from: comparison.returns_to().and(awaited).map(|awaited| awaited.ends_holds_from),
     };
     let findings = Findings { looks_attacked: changes.looks_attacked(&step), excluded };
     if let Some(Excluded { revision, data, .. }) = &findings.excluded {
@@ -273,7 +275,7 @@ async fn measure_tree(
     tree: &MeasuredTree,
     committed_at: UnixMillis,
     predecessor: Option<MeasuredPredecessor>,
-    changes: &SeriesChanges,
+    (changes, awaited): (&SeriesChanges, Option<AwaitedReturn>),
     generation: u32,
 ) -> Result<Option<SnapshotMeasurement>, Failure> {
     let identity =
@@ -300,13 +302,7 @@ async fn measure_tree(
             wiped_chunks: compared.wiped,
             gained_chunks: compared.gained,
         };
-
-        // Sparse encryption leaves most small chunks in place. Daily edits do too, and must not make a loss usual.
-        let with_edits = compared.lost.plus(TreeSize { chunks: compared.edited_chunks, bytes: 0 });
-        let has_changed_most = excluded.is_none() && with_edits.chunks > size.chunks / 2;
-        let do_edits_count = has_changed_most && changes.is_unusual_byte_loss(committed_at, size, compared.split_bytes);
-        let lost = if do_edits_count { with_edits } else { compared.lost };
-        against_predecessor = Some((compared.size, Loss { base: sequence, size: lost }, change));
+        against_predecessor = Some((compared.size, Loss { base: sequence, size: compared.lost }, change));
     }
     let Some((size, loss, change)) = against_predecessor else {
         let whole = compare_trees(trees, roots, &[], TreeSize::default(), ChunkIdentity::Id).await?;
@@ -314,9 +310,14 @@ async fn measure_tree(
         return Ok(whole.map(|whole| SnapshotMeasurement { size: whole.size, comparison, excluded: None }));
     };
 
+    let mut bases = changes.further_bases(size, &loss, excluded.is_some());
+    if let Some(awaited) = awaited.filter(|awaited| awaited.is_worth_comparing(change.gained_chunks)) {
+        bases.retain(|base| *base != awaited.sequence);
+        bases.insert(0, awaited.sequence);
+    }
     let mut losses = vec![loss];
-    for sequence in changes.further_bases(size, &loss, excluded.is_some()) {
-        if losses.len() + Measure::ALL.len() == limits::COMPARED_SNAPSHOTS_MAX {
+    for sequence in bases.into_iter().filter(|base| *base != loss.base) {
+        if losses.len() + Comparison::RESERVED_LOSSES_MAX == limits::COMPARED_SNAPSHOTS_MAX {
             break;
         }
         let Some(base) = trees.tree(sequence).await? else { continue };
@@ -334,6 +335,9 @@ async fn measure_tree(
     let mut comparison = Comparison { generation, losses };
     for (measure, amount) in changes.judge_partial_change(&change, committed_at) {
         comparison.add_amount(measure, amount);
+    }
+    if let Some(awaited) = awaited.filter(|awaited| awaited.has_returned(size, &comparison)) {
+        comparison.add_return(awaited.sequence);
     }
     Ok(Some(SnapshotMeasurement { size, comparison, excluded }))
 }

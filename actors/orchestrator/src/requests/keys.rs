@@ -1,6 +1,6 @@
 //! Handlers for key management: key ring deposits, client recovery, domain secret rotation and shares.
 
-use control::{Ledger, RecordSet};
+use control::{Ledger, RecordSet, access::readers::check_kit_not_locked_out};
 use protocol::{
     crypto::sign::{self, Signed},
     failure::Failure,
@@ -66,6 +66,7 @@ pub async fn find_client(
     if records.is_client_revoked(&enrollment.client) {
         return Err(revoked_refusal(records.client_name(enrollment)));
     }
+    check_kit_not_locked_out(&records, enrollment)?;
     recovery_data(&records, &ledger, enrollment)
 }
 
@@ -143,6 +144,9 @@ pub async fn replace_keys(
         let terms = approval?;
         let (_, _, enrollment) = ledger.check_succession(&signed, terms.as_ref())?;
         check_revocation(enrollment)?;
+        if terms.is_none() {
+            check_kit_not_locked_out(&records, enrollment)?;
+        }
         terms
     };
     let command = match terms {

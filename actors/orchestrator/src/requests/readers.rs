@@ -31,7 +31,7 @@ pub async fn admit(context: &Context, caller: &AuthorizedCaller<'_>, call: wire:
         ));
     }
     let terms = if author == kit.signing {
-        readers::check_kit_access(&context.records.set().read(), &admission.client)?;
+        readers::check_kit_access(&context.records.set().read(), &context.log.ledger().read(), &admission.client)?;
         None
     } else {
         let token = recovery_tokens::check(context, &author).await?;

@@ -55,11 +55,8 @@ pub fn replica_snapshots(
     let replaced = ledger.history_entries(&client).into_iter().filter(HistoryEntry::is_replaced);
     let replaced: BTreeMap<SnapshotId, HistoryEntry<'_>> = replaced.map(|entry| (entry.current.id, entry)).collect();
     Ok(wire::Page::of(visible.map(|snapshot| {
-        let mut listed = holds.add_flags(as_listed(&ledger, snapshot));
-        if let Some(entry) = replaced.get(&snapshot.id) {
-            listed.inherit_verdicts(&holds.add_flags(entry.judged_record().into_owned()));
-        }
-        listed
+        let original = replaced.get(&snapshot.id).map(HistoryEntry::judged_record);
+        holds.add_flags(as_listed(&ledger, snapshot), original.as_deref().unwrap_or(snapshot))
     })))
 }
 

@@ -1,4 +1,4 @@
-//! The leader's task that expires snapshots. It evaluates a client when its snapshots or the policies have changed, and
+//! The leader's task that measures and expires snapshots. It evaluates a client when its snapshots or the policies have changed, and
 //! once a day.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use control::{Ledger, RecordSet, ledger::ClientStamp, retention};
 use protocol::{
     ids::{ClientId, Hash, LeaseId, RepositoryId},
-    record::Subject,
+    record::{Lockout, Subject},
 };
 
 use super::turns::ClientTurns;
@@ -52,6 +52,7 @@ struct RetentionInputs {
     policies: Option<Hash>,
     accepted_imports: Option<LeaseId>,
     released_holds: Option<Hash>,
+    lockout: Option<Lockout>,
     counts: SnapshotCounts,
     statements: u64,
     missing_data: usize,
@@ -65,6 +66,7 @@ impl RetentionInputs {
             policies: records.winner(&Subject::Policies).map(|record| *record.hash()),
             accepted_imports: records.accepted_imports(client),
             released_holds: records.winner(&Subject::ReleasedHolds(*client)).map(|record| *record.hash()),
+            lockout: records.lockout(client),
             counts,
             statements: ledger.statement_count(client),
             missing_data: ledger.incomplete_snapshots(client).len(),
@@ -156,7 +158,6 @@ async fn evaluate(context: Context, client: ClientId, reads: ClientReads) -> Opt
 impl RetentionMemory {
     /// The clients that have to be evaluated, each with the storage of its newest snapshot.
     async fn due_clients(&mut self, context: &Context) -> Vec<(ClientId, Option<RepositoryId>)> {
-        let has_rules = retention::any_policy_sets(&context.records.set().read(), retention::is_keep_field);
         let now = context.env.clock.monotonic();
         let mut due = Vec::new();
         let mut after = None;
@@ -173,7 +174,7 @@ impl RetentionMemory {
                     let inputs = RetentionInputs::of((&records, &ledger), &client, counts);
                     let last = self.evaluated.get(&client);
                     let is_current = last.is_some_and(|last| last.inputs == inputs && now < last.next_at);
-                    let has_work = (has_rules && counts.visible > 1) || counts.expired > 0;
+                    let has_work = counts.visible > 1 || counts.expired > 0;
                     if !is_current && has_work {
                         due.push((client, ledger.newest_complete_backup(&client).map(|snapshot| snapshot.repository)));
                     }

@@ -65,7 +65,7 @@ pub use self::{
         built_in::{DefaultExclusions, SkeletonShape},
         protected::ProtectedDirs,
         rule_files::from_kopia_pattern,
-        tool_data::is_unnamed_snapshot,
+        tool_data::{SET_ASIDE_SUFFIX, is_unnamed_snapshot},
     },
     scan::{DryRunEntry, DryRunListener, DryRunOutcome, dry_run},
     shortfall::UnreadDataCounts,

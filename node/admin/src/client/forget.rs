@@ -267,7 +267,7 @@ mod tests {
         let db_series = SeriesId([2; 16]).in_job(&job());
         let review = review_of(vec![
             snapshot(1, FORGOTTEN),
-            kept_for(KeepReason::BeforeShrinking, snapshot(2, LISTED)),
+            kept_for(KeepReason::BeforeDeletion, snapshot(2, LISTED)),
             snapshot(3, PINNED),
             ReviewedSnapshot { keep: Some(Vec::new()), ..snapshot(4, LISTED) },
             in_series(db_series, snapshot(5, LISTED)),

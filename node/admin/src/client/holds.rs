@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use control::{
-    retention::{HOLDS_FIELD, KeepReason},
+    retention::{HOLDS_FIELD, KeepReason, RELEASE_SERIES},
     snapshots::JobNames,
 };
 use node_host::human;
@@ -24,20 +24,21 @@ pub const RELEASE_CONSEQUENCE: &str =
 
 /// Whether a review gives a hold as a reason for keeping this snapshot.
 pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {
-    let hold_reasons = [
-        KeepReason::BeforeShrinking,
-        KeepReason::BeforeMissingSource,
-        KeepReason::BeforeChange,
-        KeepReason::BesideLoss,
-        KeepReason::MostlyExcluded,
-    ];
-    hold_reasons.iter().any(|reason| reason.keeps(snapshot))
+    KeepReason::HOLDS.iter().any(|reason| reason.keeps(snapshot))
 }
 
 /// Whether a release affects this snapshot. One that is only watched for a loss counts too, because a release ends the
 /// watch. Otherwise only a later backup would, which a full disk may prevent.
 pub fn is_releasable(snapshot: &ReviewedSnapshot) -> bool {
-    is_held(snapshot) || KeepReason::AtRisk.keeps(snapshot) || KeepReason::BeforeExclusion.keeps(snapshot)
+    let precautions = [KeepReason::AtRisk, KeepReason::BeforeExclusion, KeepReason::AfterAlarm];
+    is_held(snapshot) || precautions.iter().any(|reason| reason.keeps(snapshot))
+}
+
+/// Whether a hold names this snapshot as the last of its series before a loss.
+pub fn is_before_loss(snapshot: &ReviewedSnapshot) -> bool {
+    KeepReason::HOLDS
+        .iter()
+        .any(|reason| !matches!(reason, KeepReason::Alarm | KeepReason::Lockout) && reason.keeps(snapshot))
 }
 
 /// A client's snapshots, and what a release of its holds would do to them.
@@ -68,27 +69,16 @@ impl HoldReleasePreview {
     /// Nothing is changed.
     #[env::boxed]
     pub async fn fetch(session: &OperatorSession, client: ClientId, snapshot: Option<&str>) -> Result<Self, CliError> {
-        let mut review = comparisons::await_review(session, client).await?;
+        let review = comparisons::await_review(session, client).await?;
         let warning = comparisons::uncompared_warning(&review);
         let series = snapshot.map(|prefix| series_of_snapshot(&review, client, prefix)).transpose()?;
-        let Some(release) = HoldRelease::of(&review, client, series) else {
-            return Ok(Self { review, warning, release: None });
+        let release = match series {
+            Some(series) => (RELEASE_SERIES.into(), series.to_string()),
+            None => (HOLDS_FIELD.into(), "false".into()),
         };
-
-        // Retention judges each series by itself, so the others stay as they are.
-        let overrides = vec![(HOLDS_FIELD.into(), "false".into())];
-        let without_holds = session.operator.review_snapshots(client, Some(overrides)).await?.snapshots.items;
-        let mut released: BTreeMap<_, _> = without_holds
-            .into_iter()
-            .filter(|reviewed| is_in_series(reviewed, series))
-            .map(|reviewed| (reviewed.record.id, reviewed))
-            .collect();
-        for snapshot in &mut review.snapshots.items {
-            if let Some(without_hold) = released.remove(&snapshot.record.id) {
-                *snapshot = without_hold;
-            }
-        }
-        Ok(Self { review, warning, release: Some(release) })
+        let released = session.operator.review_snapshots(client, Some(vec![release])).await?;
+        let release = HoldRelease::between(&review, &released, client, series);
+        Ok(Self { review: released, warning, release })
     }
 }
 
@@ -111,21 +101,31 @@ fn series_of_snapshot(review: &SnapshotReview, client: ClientId, id_prefix: &str
 }
 
 impl HoldRelease {
-    /// The release in one series, or else in all. Returns `None` if it would affect no snapshot.
-    fn of(review: &SnapshotReview, client: ClientId, series: Option<SeriesId>) -> Option<Self> {
-        let selected: Vec<_> =
-            review.snapshots.items.iter().filter(|reviewed| is_in_series(reviewed, series)).collect();
-        let ended: Vec<_> = selected.iter().copied().filter(|reviewed| is_releasable(reviewed)).collect();
+    /// The release in one series, or else in all, given the reviews before and after it. Returns `None` if it would
+    /// affect no snapshot.
+    fn between(
+        review: &SnapshotReview,
+        released: &SnapshotReview,
+        client: ClientId,
+        series: Option<SeriesId>,
+    ) -> Option<Self> {
+        let reasons_after: BTreeMap<_, _> =
+            released.snapshots.items.iter().map(|reviewed| (reviewed.record.id, &reviewed.keep)).collect();
+        let is_changed = |reviewed: &&ReviewedSnapshot| reasons_after.get(&reviewed.record.id) != Some(&&reviewed.keep);
+        let ended: Vec<_> =
+            review.snapshots.items.iter().filter(|reviewed| is_releasable(reviewed)).filter(is_changed).collect();
         if ended.is_empty() {
             return None;
         }
 
         let mut held: Vec<SnapshotRecord> = Vec::new();
-        for reviewed in ended.iter().filter(|reviewed| is_held(reviewed)) {
+        for reviewed in ended.iter().filter(|reviewed| is_before_loss(reviewed) && is_in_series(reviewed, series)) {
             if held.iter().all(|first| first.commit.series != reviewed.record.commit.series) {
                 held.push(reviewed.record.clone());
             }
         }
+        let selected: Vec<_> =
+            review.snapshots.items.iter().filter(|reviewed| is_in_series(reviewed, series)).collect();
         let through_lease = selected.iter().map(|reviewed| reviewed.record.commit.lease).max()?;
         let count_text = human::counted(ended.len() as u64, "hold");
         Some(Self { client, series, held, count_text, through_lease })
@@ -161,12 +161,16 @@ mod tests {
     /// The release for a client whose first series has a hold, and whose second has a snapshot that is kept for `reason`.
     fn release_in(series: Option<SeriesId>, reason: KeepReason) -> Option<HoldRelease> {
         let review = review_of(vec![
-            kept_for(KeepReason::BeforeShrinking, snapshot(1, LISTED)),
+            kept_for(KeepReason::BeforeDeletion, snapshot(1, LISTED)),
             snapshot(2, LISTED),
             in_series(SECOND, kept_for(reason, snapshot(3, LISTED))),
             in_series(SECOND, snapshot(4, LISTED)),
         ]);
-        HoldRelease::of(&review, ClientId([1; 16]), series)
+        let mut released = review.clone();
+        for reviewed in released.snapshots.items.iter_mut().filter(|reviewed| is_in_series(reviewed, series)) {
+            reviewed.keep = Some(Vec::new());
+        }
+        HoldRelease::between(&review, &released, ClientId([1; 16]), series)
     }
 
     #[test]
@@ -185,8 +189,8 @@ mod tests {
         for (series, reason, expected) in [
             (None, KeepReason::BeforeChange, [true, true]),
             (Some(FIRST), KeepReason::BeforeChange, [true, false]),
-            (Some(FIRST), KeepReason::BesideLoss, [true, false]),
-            (Some(SECOND), KeepReason::BesideLoss, [false, true]),
+            (Some(FIRST), KeepReason::BeforeMissingSource, [true, false]),
+            (Some(SECOND), KeepReason::BeforeMissingSource, [false, true]),
             (None, KeepReason::AtRisk, [true, false]),
         ] {
             let text = release_in(series, reason).unwrap().jobs_not_back(&JobNames::default()).unwrap();

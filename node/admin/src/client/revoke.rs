@@ -25,7 +25,7 @@ use super::lockout::{Lockout, ReplacementRoute, resolve_good_until};
 
 /// The time after which a lockout says what it may be waiting for.
 const SLOW_NOTICE_DELAY: Duration = Duration::from_secs(10);
-const SLOW_NOTICE: &str = "The lockout is still running. It revokes the keys first. The pins and the new secret need the \
+const SLOW_NOTICE: &str = "The lockout is still running. It revokes the keys first. The new secret needs the \
                            storage, and without it this command gives up within a few minutes.";
 
 /// Revoke a machine's access permanently, or lock it out after an attack.
@@ -33,9 +33,9 @@ const SLOW_NOTICE: &str = "The lockout is still running. It revokes the keys fir
 /// The machine is disconnected at once, and its keys are refused from then on. Its snapshots are kept. A revocation
 /// cannot be undone, but the machine can enroll again with a new token and a new data directory.
 ///
-/// After ransomware or a theft, give --compromised instead. That revokes only the keys, pins the last good snapshots of
-/// every job, replaces the domain's secret, and prints the line or command with which a clean machine takes over. If it
-/// is interrupted, run it again. Each run cancels the domain's unused tokens, including the line of an earlier run.
+/// After ransomware or a theft, give --compromised instead. That revokes only the keys, holds all snapshots until 30 days
+/// after a recovery, replaces the domain's secret, and prints the line or command with which a clean machine takes over.
+/// If it is interrupted, run it again. Each run cancels the domain's unused tokens, except the lines of other machines.
 ///
 /// Without --yes this only shows a preview. In JSON, `token` is the machine's token if that has uses left.
 #[derive(Debug, clap::Args)]
@@ -55,10 +55,10 @@ pub struct ClientRevokeArgs {
     /// Revoke only the current keys, so that the owner can continue on another machine with `nuthatch recover`.
     #[arg(long)]
     keys_only: bool,
-    /// The machine is stolen or infected: revoke its keys, pin its last good snapshots and replace the domain's secret.
+    /// The machine is stolen or infected: revoke its keys, hold its snapshots and replace the domain's secret.
     #[arg(long, conflicts_with_all = ["keys_only", "with_token"])]
     compromised: bool,
-    /// The last time at which the machine was good, for an attack that no hold has noticed.
+    /// The last time at which the machine was good, which `last-good` then means. Default: the moment before an alarm.
     ///
     /// A date means the end of that day. A time is local unless it ends with Z or an offset.
     #[arg(long = "at", value_name = "TIME", value_parser = TypedMoment::parse, requires = "compromised")]
@@ -82,7 +82,7 @@ struct ClientRevokeReport<'a> {
     snapshots: u64,
     token: Option<String>,
     token_left: u32,
-    /// The snapshots that `--compromised` pins.
+    /// With `--compromised`, the snapshots of the last good state.
     pinned: Vec<String>,
     /// The line for the replacement, if `--compromised` has created one.
     recovery_token: Option<String>,

@@ -272,16 +272,9 @@ fn require_replacement(original: &ReviewedSnapshot, replacement: &ReviewedSnapsh
         .hint(format!("Run {rewrite} on its machine again, and use the command that it prints.")))
 }
 
-/// Refuses to forget a snapshot that is held or being read. A rewrite knows neither the shares if it was checked with a
-/// kit, nor the holds that the review has only just measured.
+/// Refuses to forget a snapshot that is being read. A rewrite does not know the shares if it was checked with a kit.
 fn require_unused(original: &ReviewedSnapshot) -> Result<(), CliError> {
     let id = original.record.id.short();
-    if is_held(original) {
-        let release = command!("nuthatch snapshot release-holds {} --snapshot {}", original.record.client.short(), id);
-        return Err(CliError::invalid(format!("snapshot {id} is held, so no snapshot was forgotten")).hint(format!(
-            "If the later backups are right, release the hold with {release}, and run this command again."
-        )));
-    }
     if KeepReason::Shared.keeps(original) {
         let end = command!("nuthatch share end");
         return Err(CliError::invalid(format!("snapshot {id} is shared, so no snapshot was forgotten"))
@@ -309,8 +302,8 @@ pub(super) enum ImportAcceptance {
 pub(super) fn decide_acceptance(review: &SnapshotReview, steps: &RemainingErasure<'_>) -> ImportAcceptance {
     // These reasons come from measurements, which imports do not get.
     let measured_reasons = [KeepReason::AtRisk, KeepReason::BeforeExclusion, KeepReason::HasMissingSource];
-    let loses_protection =
-        steps.pairs.iter().any(|(original, _)| measured_reasons.iter().any(|reason| reason.keeps(original)));
+    let is_measured = |original| is_held(original) || measured_reasons.iter().any(|reason| reason.keeps(original));
+    let loses_protection = steps.pairs.iter().any(|(original, _)| is_measured(original));
 
     let replacements: BTreeSet<SnapshotId> = steps.pairs.iter().map(|(_, replacement)| replacement.record.id).collect();
     let unaccepted_imports = review

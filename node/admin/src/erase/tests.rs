@@ -100,7 +100,7 @@ fn an_original_stays_if_its_replacement_is_gone_or_is_no_rewrite() {
 #[test]
 fn a_held_shared_or_recovering_original_stays_with_or_without_a_replacement() {
     for (keep_reason, reason) in [
-        (KeepReason::BeforeShrinking, "is held"),
+        (KeepReason::BeforeDeletion, "is held"),
         (KeepReason::BeforeMissingSource, "is held"),
         (KeepReason::BeforeChange, "is held"),
         (KeepReason::MostlyExcluded, "is held"),

@@ -4,8 +4,8 @@ use std::ffi::OsString;
 
 use control::{
     health::describe_cause,
-    orders::{check_restore_path, restore_directory_name},
-    snapshots::{SnapshotAddress, SnapshotRef},
+    orders::{ORDERED_MOMENTS, check_restore_path, restore_directory_name},
+    snapshots::{SnapshotAddress, SnapshotRef, has_earlier_good_state},
 };
 use node_host::text;
 use node_session::{
@@ -40,6 +40,9 @@ pub struct OrderRestoreArgs {
     /// snapshot that contains the path.
     #[arg(value_name = "[SNAPSHOT:]PATH")]
     source: OsString,
+    /// After an alarm, whether `latest` means the last good files or the newest ones.
+    #[arg(long, value_name = "MOMENT", value_parser = ORDERED_MOMENTS.map(|(word, _)| word))]
+    at: Option<String>,
     #[command(flatten)]
     timing: OrderTimingArgs,
     #[command(flatten)]
@@ -89,12 +92,23 @@ pub fn describe_restore(order: &Order, status: &OrderStatus) -> Vec<String> {
 }
 
 pub(super) async fn run(args: &OrderRestoreArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
-    let source = parse_restore_source(&args.source)?;
+    let mut source = parse_restore_source(&args.source)?;
+    match &args.at {
+        Some(moment) if source.snapshot == "latest" => source.snapshot.clone_from(moment),
+        Some(_) => return Err(CliError::usage("--at applies only to `latest`")),
+        None => {}
+    }
     // The other orders take `client:NAME`.
     let name = args.client.strip_prefix("client:").unwrap_or(&args.client);
     OperatorSession::with(&args.home, async |session| {
         let client = clients::find(session, name).await?;
         if source.snapshot.starts_with("latest") {
+            if has_earlier_good_state(&session.operator.snapshots(client.enrollment.client).await?) {
+                return Err(CliError::invalid(
+                    "nothing was ordered, because the newest backups are from after an alarm",
+                )
+                .hint("Repeat this command with --at last-good, or with --at now for the newest files."));
+            }
             warn_of_holds(&client, output);
         }
         let order = session.operator.order_restore(client.enrollment.client, &source, args.timing.expires).await?;

@@ -13,7 +13,7 @@ pub fn headline(alert: &Alert) -> String {
         Some((_, location)) if *kind == IssueKind::Repaired => location,
         _ => alert.condition.about.as_str(),
     };
-    let sentence = escape_controls(&title(kind, about)).to_string();
+    let sentence = escape_controls(&title(kind, alert.condition.issue.severity, about)).to_string();
     if alert.over.is_some() { format!("Resolved: {sentence}") } else { sentence }
 }
 

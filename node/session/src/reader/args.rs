@@ -135,11 +135,7 @@ impl ReadArgs {
         } else {
             Box::pin(self.open_client(purpose)).await?
         };
-        let checked = if filter.is_last_good && !source.reader.knows_holds() {
-            Err(crate::selection::moment::unknown_holds_error())
-        } else {
-            require_job(&mut *source.reader, filter.job.as_ref()).await
-        };
+        let checked = require_job(&mut *source.reader, filter.job.as_ref()).await;
         let source = source.close_if_failed(checked).await?;
         Ok(ReaderSession::new(source, filter, CautionReporter::new(output, self.typed_options())))
     }

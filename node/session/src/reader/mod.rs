@@ -77,6 +77,30 @@ impl ReaderSession {
         Ok(self.cautions.accept(selection, &address.snapshot))
     }
 
+    /// Like [`Self::resolve`], for a command that writes the files. After an alarm, a person has to choose the moment.
+    pub async fn resolve_to_restore(&self, address: &SnapshotAddress) -> Result<SnapshotRecord, CliError> {
+        let mut selection = self.select(address, &[]).await?;
+        if self.has_chosen_moment(address, &selection.cautions).await? {
+            selection = self.select(address, &[]).await?;
+        }
+        Ok(self.cautions.accept(selection, &address.snapshot))
+    }
+
+    /// Asks for the moment if these cautions make `latest` ambiguous, and returns whether it has. Fails in a script.
+    pub(crate) async fn has_chosen_moment(
+        &self,
+        address: &SnapshotAddress,
+        cautions: &[SnapshotCaution],
+    ) -> Result<bool, CliError> {
+        let is_chosen =
+            self.catalog.filter().chosen_moment.is_some() || matches!(address.snapshot, SnapshotRef::IdPrefix(_));
+        let Some(loss) = cautions.iter().find_map(SnapshotCaution::alarming_loss).filter(|_| !is_chosen) else {
+            return Ok(false);
+        };
+        self.catalog.choose_moment(selection::moment::choose_after_alarm(loss, self.cautions.may_ask()).await?);
+        Ok(true)
+    }
+
     /// Like [`Self::resolve`], but leaves the snapshot's cautions to the caller.
     pub(crate) async fn select(
         &self,
@@ -87,7 +111,8 @@ impl ReaderSession {
         let records = self.catalog.records().await?;
         if !matches!(address.snapshot, SnapshotRef::IdPrefix(_)) {
             self.clones().await?;
-            self.cautions.set_moment(&records, self.catalog.filter().moment());
+            let mut reader = self.catalog.lock_reader().await?;
+            self.cautions.set_moment(&mut **reader, &records, self.catalog.filter().moment()).await;
         }
 
         match self.catalog.select(address, paths).await {

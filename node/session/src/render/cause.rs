@@ -47,6 +47,7 @@ impl Serialize for CauseText {
             | Cause::PATH_NOT_FOUND
             | Cause::NOT_RESTORED
             | Cause::NOT_SELF_TESTED
+            | Cause::AFTER_ALARM
             | Cause::STORAGE_FULL
             | Cause::ORIGINAL_DIFFERS
             | Cause::WAITS_FOR_PATH

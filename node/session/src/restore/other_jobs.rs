@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actors_client::snapshots::{FolderReach, FolderSearch, FolderState, StateLayer};
 use clap::ValueEnum as _;
-use control::snapshots::{SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef, is_same_job};
+use control::snapshots::{Moment, SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef, is_same_job};
 use node_host::{
     human,
     text::{escape_controls, safe_path},
@@ -70,12 +70,14 @@ pub struct ResolvedFolders {
 
 impl ResolvedFolders {
     /// Resolves an address, and shows the cautions. `paths` are absolute, and default to the path of the address.
+    /// After an alarm, a person has to choose the moment.
     pub async fn of(session: &ReaderSession, address: &SnapshotAddress, paths: &[PathBuf]) -> Result<Self, CliError> {
         let mut selection = session.select(address, paths).await?;
         let is_by_id = matches!(address.snapshot, SnapshotRef::IdPrefix(_));
         let filter = if is_by_id { &SnapshotFilter::default() } else { session.catalog.filter() };
         let named = if paths.is_empty() { address.path.as_slice() } else { paths };
-        let is_whole = !is_by_id && !filter.names_snapshots() && (!named.is_empty() || filter.is_last_good);
+        let is_whole =
+            !is_by_id && !filter.names_snapshots() && (!named.is_empty() || filter.moment() == Moment::LastGood);
         let folders = if named.is_empty() { vec!["/".into()] } else { named.to_vec() };
         let reach = match address.snapshot {
             _ if filter.names_snapshots() => FolderReach::Completed,
@@ -109,6 +111,11 @@ impl ResolvedFolders {
             if !unread.parts.is_empty() {
                 unread.parts.append(&mut unread.left_out);
             }
+        }
+
+        drop(reader);
+        if session.has_chosen_moment(address, &selection.cautions).await? {
+            return Box::pin(Self::of(session, address, paths)).await;
         }
 
         let selected = session.cautions.accept(selection, &address.snapshot);

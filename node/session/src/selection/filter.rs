@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct FilterArgs {
     /// Use only snapshots taken at or before this time: 2026-01-31, "2026-01-31 14:30", yesterday, or 3d for three
-    /// days ago. `last-good` means each job's snapshots from before a loss that a hold has noticed.
+    /// days ago. `last-good` means the moment before an alarm, and `now` the newest snapshots in spite of one.
     ///
     /// A date means the end of that day. A time is local unless it ends with Z or an offset.
     #[arg(long = "at", value_name = "TIME", value_parser = TypedMoment::parse, help_heading = HEADING)]
@@ -39,9 +39,8 @@ impl FilterArgs {
     /// The filter that the options mean now, on this machine.
     pub fn resolve(&self) -> Result<SnapshotFilter, CliError> {
         let since = self.taken_since.map(|period| bounds(period, "--since")).transpose()?.map(|(start, _)| start);
-        let moment = self.taken_until.map(TypedMoment::resolve).transpose()?.unwrap_or_default();
-        let until = if let Moment::At(time) = moment { Some(time) } else { None };
-        if let (Some(since), Some(until)) = (since, until)
+        let chosen_moment = self.taken_until.map(TypedMoment::resolve).transpose()?;
+        if let (Some(since), Some(Moment::At(until))) = (since, chosen_moment)
             && since > until
         {
             let since = human::time(since);
@@ -49,15 +48,7 @@ impl FilterArgs {
             return Err(CliError::usage(format!("--since ({since}) is later than --at ({until})")));
         }
         let sources = self.with_sources.iter().map(|path| paths::in_snapshot(path)).collect::<Result<_, _>>()?;
-        let is_last_good = moment == Moment::LastGood;
-        Ok(SnapshotFilter {
-            since,
-            until,
-            is_last_good,
-            job: self.of_job.clone(),
-            tags: self.with_tags.clone(),
-            sources,
-        })
+        Ok(SnapshotFilter { since, chosen_moment, job: self.of_job.clone(), tags: self.with_tags.clone(), sources })
     }
 }
 

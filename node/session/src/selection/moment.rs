@@ -1,33 +1,43 @@
 //! The value of `--at`, and the cautions about a moment.
 
-use control::snapshots::Moment;
+use control::snapshots::{DataLoss, Moment};
 use jiff::tz::TimeZone;
 use protocol::{job::JobName, time::UnixMillis};
 
-use super::{CautionLevel, CautionWording};
-use crate::{error::CliError, options::period::TypedTime};
+use super::{CautionLevel, CautionWording, wording::alarm_evidence};
+use crate::{error::CliError, options::period::TypedTime, terminal::input};
 
 const LAST_GOOD: &str = "last-good";
+const NOW: &str = "now";
 
-/// A time or `last-good`, as the user has typed it. `None` stands for the latter.
+/// The value of `--at`, as the user has typed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TypedMoment(Option<TypedTime>);
+pub struct TypedMoment(TypedValue);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TypedValue {
+    Word(Moment),
+    Time(TypedTime),
+}
 
 impl TypedMoment {
     /// Parses the value of `--at`.
     pub fn parse(text: &str) -> Result<Self, String> {
-        if text.trim().eq_ignore_ascii_case(LAST_GOOD) {
-            return Ok(Self(None));
+        match text.trim().to_ascii_lowercase().as_str() {
+            NOW => Ok(Self(TypedValue::Word(Moment::Now))),
+            LAST_GOOD => Ok(Self(TypedValue::Word(Moment::LastGood))),
+            _ => TypedTime::parse(text)
+                .map(|time| Self(TypedValue::Time(time)))
+                .map_err(|advice| format!("{advice}; --at also takes {LAST_GOOD} and {NOW}")),
         }
-        let time = TypedTime::parse(text).map_err(|advice| format!("{advice}; --at also takes {LAST_GOOD}"))?;
-        Ok(Self(Some(time)))
     }
 
     /// The moment that it means now, on this machine.
     pub fn resolve(self) -> Result<Moment, CliError> {
-        let Some(time) = self.0 else { return Ok(Moment::LastGood) };
-        let (_, end) = bounds(time, "--at")?;
-        Ok(Moment::At(end))
+        match self.0 {
+            TypedValue::Word(moment) => Ok(moment),
+            TypedValue::Time(time) => Ok(Moment::At(bounds(time, "--at")?.1)),
+        }
     }
 }
 
@@ -49,17 +59,29 @@ pub fn at_value(moment: Moment) -> Option<String> {
     }
 }
 
-/// The refusal of `last-good` by a reader that would otherwise take the newest snapshots for good ones.
-pub fn unknown_holds_error() -> CliError {
-    CliError::usage("only the orchestrators know the last good state, and this command reads the storage without them")
-        .hint("Give --at a time before the loss. Without --at, a warning names the last snapshot before it.")
+/// Has a person choose between the last good state and the newest one, which has this loss. Fails unless `may_ask`.
+pub async fn choose_after_alarm(loss: &DataLoss, may_ask: bool) -> Result<Moment, CliError> {
+    let evidence = alarm_evidence(loss);
+    if !may_ask {
+        return Err(CliError::invalid("nothing was restored, because the newest files may not be the wanted ones")
+            .hint(format!(
+                "{evidence} For the files from before that, repeat this command with --at {LAST_GOOD}. For the newest \
+                 ones, repeat it with --at {NOW}."
+            )));
+    }
+    let question = format!("{evidence} Restore the last good state, from before that, instead of the newest one?");
+    Ok(if input::confirm_or_stop(&question).await? { Moment::LastGood } else { Moment::Now })
 }
 
-/// The warning for `last-good` on a machine that has no loss on record.
-pub fn no_loss_warning() -> CautionWording {
-    let text = "No hold for lost or replaced files is open, so the last good state is the newest one. If its files are \
-                damaged, give --at a time before that happened.";
-    CautionWording { kind: "no_hold", level: CautionLevel::Warning, text: text.into(), alternative: None }
+/// The reason for the choice of `last-good`, given the largest loss since then.
+pub fn last_good_caution(loss: Option<&DataLoss>) -> CautionWording {
+    let Some(loss) = loss else {
+        let text = "No loss or replacement of files is known, so the last good state is the newest one. If its files are \
+                    damaged, give --at a time before that happened.";
+        return CautionWording { kind: "no_hold", level: CautionLevel::Warning, text: text.into(), alternative: None };
+    };
+    let text = format!("{} The last good state is from before that.", alarm_evidence(loss));
+    CautionWording { kind: "last_good", level: CautionLevel::Note, text, alternative: None }
 }
 
 /// The warning for a job that has snapshots, but none at the moment.

@@ -4,10 +4,16 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use actors_client::snapshots::{SelectedSnapshot, SnapshotOverview};
-use control::snapshots::{DataLoss, Moment, SnapshotCaution, SnapshotRef, has_earlier_good_state, has_named_job};
+use actors_client::{
+    SnapshotReader,
+    snapshots::{SelectedSnapshot, SnapshotOverview, loss_since_last_good},
+};
+use control::snapshots::{Moment, SnapshotCaution, SnapshotRef};
 use node_host::text::escape_controls;
-use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
+use protocol::{
+    ids::SnapshotId,
+    replicated::{LossKind, SnapshotRecord},
+};
 use repo::Snapshot;
 use serde_json::{Value, json};
 
@@ -46,8 +52,8 @@ struct ShownCautions {
     /// The wording of those, and of the command's own cautions.
     wordings: Vec<CautionWording>,
     postponed: Vec<SnapshotCaution>,
-    /// The snapshots of the last good state, if it has several jobs and the command reads the newest state.
-    last_good: Vec<SnapshotId>,
+    /// The moment at which the command reads, unless it names a snapshot.
+    moment: Option<Moment>,
     /// Whether the user has not got the files that they asked for.
     lacks_requested_files: bool,
 }
@@ -59,16 +65,24 @@ impl CautionReporter {
         Self { output, reader_options: options, next_step: NextStep::Restore, shown: Mutex::default() }
     }
 
-    /// Prepares for a command that reads these snapshots at a moment. The advice for a loss then covers all jobs.
-    pub fn set_moment(&self, records: &[SnapshotRecord], moment: Moment) {
-        match moment {
-            Moment::LastGood if !has_earlier_good_state(records) => self.show_worded(moment::no_loss_warning()),
-            Moment::Now if has_named_job(records) && has_earlier_good_state(records) => {
-                let last_good = Moment::LastGood.newest_of_each_series(records);
-                self.shown().last_good = last_good.iter().map(|snapshot| snapshot.id).collect();
-            }
-            _ => {}
+    /// Prepares for a command that reads these snapshots at a moment. For the last good one, it shows the evidence.
+    pub async fn set_moment(&self, reader: &mut dyn SnapshotReader, records: &[SnapshotRecord], moment: Moment) {
+        let is_new = self.shown().moment.replace(moment) != Some(moment);
+        if is_new && moment == Moment::LastGood {
+            self.show_worded(moment::last_good_caution(loss_since_last_good(reader, records).await.as_ref()));
         }
+    }
+
+    /// Whether a person is there to choose a moment.
+    pub(crate) fn may_ask(&self) -> bool {
+        crate::terminal::input::can_ask(self.output)
+    }
+
+    /// Whether the command has read files that an earlier alarm takes for encrypted, although it asked for good ones.
+    pub fn is_last_good_in_doubt(&self) -> bool {
+        let shown = self.shown();
+        let mut alarms = shown.cautions.iter().filter_map(|caution| caution.loss()?.alarm);
+        shown.moment == Some(Moment::LastGood) && alarms.any(|alarm| alarm.kind == LossKind::Encrypted)
     }
 
     /// Shows the cautions of the selection for `reference`, and returns its snapshot.
@@ -119,9 +133,9 @@ impl CautionReporter {
         }
     }
 
-    /// Whether a caution names a snapshot whose id would restore only one job of the last good state.
+    /// Whether `--at last-good` avoids the loss of a caution. The id of its snapshot would restore only one job.
     fn is_about_last_good(&self, caution: &SnapshotCaution) -> bool {
-        caution.loss().is_some_and(|loss| self.shown().last_good.contains(&loss.earlier.id))
+        caution.alarming_loss().is_some() && self.shown().moment == Some(Moment::Now)
     }
 
     fn last_good_advice(&self, next_step: NextStep) -> String {
@@ -195,15 +209,15 @@ impl CautionReporter {
 
     /// The earlier snapshots that the cautions have named for having more data.
     pub fn larger_snapshots(&self) -> Vec<SnapshotId> {
-        self.shown().cautions.iter().filter_map(SnapshotCaution::loss).map(|loss| loss.earlier.id).collect()
+        self.shown().cautions.iter().filter_map(|caution| caution.loss()?.earlier_id()).collect()
     }
 
-    /// The losses that a listing has found, the oldest first.
-    pub fn listed_losses(&self) -> Vec<DataLoss> {
-        let mut losses: Vec<DataLoss> =
-            self.shown().postponed.iter().filter_map(SnapshotCaution::loss).cloned().collect();
-        losses.sort_by_key(|loss| loss.earlier.taken_at());
-        losses
+    /// The snapshots before the losses that a listing has found, the oldest first.
+    pub fn listed_before_losses(&self) -> Vec<SnapshotRecord> {
+        let mut earlier: Vec<SnapshotRecord> =
+            self.shown().postponed.iter().filter_map(|caution| caution.loss()?.earlier.clone()).collect();
+        earlier.sort_by_key(SnapshotRecord::taken_at);
+        earlier
     }
 
     /// Shows the postponed cautions. A success becomes `CommandExit::FileErrors` if the user has not got the requested files,
@@ -214,13 +228,14 @@ impl CautionReporter {
             self.show(caution);
         }
 
+        let is_in_doubt = self.is_last_good_in_doubt();
         let shown = self.shown();
         let explain = |error, caution: &SnapshotCaution| match caution {
             SnapshotCaution::Purged(id) => purged::explain_missing_data(error, *id),
             _ => error,
         };
         match result {
-            Ok(CommandExit::Success) if shown.lacks_requested_files => Ok(CommandExit::FileErrors),
+            Ok(CommandExit::Success) if shown.lacks_requested_files || is_in_doubt => Ok(CommandExit::FileErrors),
             Ok(exit) => Ok(exit),
             Err(error) => Err(shown.cautions.iter().fold(error, explain)),
         }
@@ -234,7 +249,7 @@ impl CautionReporter {
 /// Whether a caution says nothing new. Every snapshot after a loss names the same earlier one.
 fn repeats(shown: &SnapshotCaution, new: &SnapshotCaution) -> bool {
     match shown.loss().zip(new.loss()) {
-        Some((shown, new)) => shown.earlier.id == new.earlier.id,
+        Some((shown, new)) => shown.earlier_id() == new.earlier_id(),
         None => shown == new,
     }
 }

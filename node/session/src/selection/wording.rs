@@ -1,11 +1,8 @@
 //! The wording of each caution, which standard error, JSON output and the pages share.
 
-use control::snapshots::{DataLoss, LossKind, OlderForPath, SnapshotCaution, SnapshotContents, UnreadableReason};
-use node_host::{
-    human,
-    text::{escape_controls, safe_path},
-};
-use protocol::ids::SnapshotId;
+use control::snapshots::{DataLoss, OlderForPath, SnapshotCaution, UnreadableReason};
+use node_host::{human, text::safe_path};
+use protocol::{ids::SnapshotId, replicated::LossKind};
 
 use crate::platform::AS_ADMIN;
 
@@ -40,12 +37,12 @@ impl CautionWording {
         let warning = |kind, text| Self { level: CautionLevel::Warning, ..note(kind, text) };
         match caution {
             SnapshotCaution::Loss(loss) => Self::of_loss(loss),
-            SnapshotCaution::Uncompared { snapshot, error } => warning(
+            SnapshotCaution::Uncompared(id) => warning(
                 "uncompared",
                 format!(
-                    "Snapshot {} cannot be compared with earlier ones, which may have more files: {}",
-                    snapshot.short(),
-                    escape_controls(error)
+                    "Snapshot {} cannot be compared with earlier ones, which may have more files, because the storage \
+                     or the orchestrators do not answer.",
+                    id.short()
                 ),
             ),
             SnapshotCaution::NewerUnreadable { count, obstacle } => warning(
@@ -136,48 +133,45 @@ impl CautionWording {
         }
     }
 
-    /// Words the warning that a snapshot may lack data of an earlier one, which becomes the alternative unless it
-    /// follows a loss itself.
+    /// Words the warning that a snapshot may lack data of an earlier one, which becomes the alternative.
     fn of_loss(loss: &DataLoss) -> Self {
-        let (kind, reason) = match loss.kind {
-            LossKind::Held if loss.is_gap() => {
-                ("held", "is held, because it has a source, a disk or excluded files that later backups did not read")
-            }
-            LossKind::Held => ("held", "is held, because it has data that later ones lack"),
-            LossKind::Shrank => ("shrank", "is much larger"),
-            LossKind::Attacked => ("replaced", "is the last one before unusually many files were replaced or lost"),
-            LossKind::Replaced => (
-                "replaced",
-                "is the last one before many files were stored anew, as after ransomware or a domain rotation",
-            ),
+        let is_replaced = loss.alarm.is_some_and(|alarm| alarm.kind > LossKind::Deleted);
+        let kind = match &loss.earlier {
+            Some(earlier) if earlier.is_held() => "held",
+            _ if is_replaced => "replaced",
+            _ => "shrank",
         };
-
-        // A user's part of a snapshot has no statistics, so it seems to have no files.
-        let has_figures = loss.before.iter().chain(&loss.after).any(|contents| contents.files > 0);
-        let size = |contents: Option<&SnapshotContents>| match contents {
-            Some(contents) if has_figures => {
-                format!(" ({}, {})", human::counted(contents.files, "file"), human::bytes(contents.bytes))
-            }
-            _ => String::new(),
-        };
-        let is_size_unknown = !has_figures || loss.before.is_none() || loss.after.is_none();
-        let may_be_replaced = !loss.is_gap() && (is_size_unknown || loss.has_kept_its_size());
-        let effect = if may_be_replaced { "Files may be missing or replaced in" } else { "Files may be missing from" };
-
-        let mut text = format!(
-            "{effect} snapshot {}{}. Snapshot {} from {}{} {reason}.",
-            loss.later.short(),
-            size(loss.after.as_ref()),
-            loss.earlier.id.short(),
-            human::time(loss.earlier.taken_at()),
-            size(loss.before.as_ref()),
-        );
-        if loss.follows_loss {
-            text += " It follows an earlier loss, so its own files may already be encrypted or incomplete.";
-        }
-        let alternative = if loss.follows_loss { None } else { Some(loss.earlier.id) };
-        Self { kind, level: CautionLevel::Warning, text, alternative }
+        let effect = if is_replaced { "missing or replaced in" } else { "missing from" };
+        let text = format!("Files may be {effect} snapshot {}. {}", loss.later.short(), alarm_evidence(loss));
+        Self { kind, level: CautionLevel::Warning, text, alternative: loss.earlier_id() }
     }
+}
+
+/// The sentences that say when files were lost, how many, and which.
+pub(super) fn alarm_evidence(loss: &DataLoss) -> String {
+    let since = match (&loss.earlier, loss.alarm) {
+        (Some(earlier), _) => format!("snapshot {} from {}", earlier.id.short(), human::time(earlier.taken_at())),
+        (None, alarm) => human::time(alarm.map(|alarm| alarm.good_until).unwrap_or_default()),
+    };
+    let kind = loss.alarm.map(|alarm| alarm.kind);
+    let mut text = match kind {
+        None => format!("The backups after {since} lack a source, a disk or excluded files."),
+        Some(LossKind::Deleted) => format!("The backups after {since} have lost much of their data."),
+        Some(LossKind::Replaced) => format!("The backups after {since} have replaced unusually much data."),
+        Some(LossKind::Encrypted) => format!("The backups after {since} have files that look encrypted by ransomware."),
+        Some(LossKind::LockedOut) => format!("An admin's lockout says that the backups after {since} are not good."),
+    };
+    if let Some(files) = &loss.files {
+        let examples: Vec<String> = files.examples.iter().map(safe_path).collect();
+        text += &format!(
+            " {} since then: {}{}, such as {}.",
+            if kind > Some(LossKind::Deleted) { "Replaced or lost" } else { "Lost" },
+            if files.is_lower_bound { "at least " } else { "" },
+            human::counted(files.count, "file"),
+            examples.join(", ")
+        );
+    }
+    text
 }
 
 /// The clause that says why so many newer snapshots cannot be read.

@@ -40,7 +40,7 @@ const CHANGES: &[Change] =
 /// Only the second snapshot after the held one shows that the series shrank to less than half.
 pub fn half_of_loss_returns(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
     let files = back_up_changes(director, member, &[Change::Trim, Change::Shrink, Change::Grow, Change::Edit])?;
-    let is_held = checks::settled(director, member)?.iter().any(|snapshot| KeepReason::BeforeShrinking.keeps(snapshot));
+    let is_held = checks::settled(director, member)?.iter().any(|snapshot| KeepReason::BeforeDeletion.keeps(snapshot));
     ensure!(is_held, "the snapshot before the loss is not held");
     purge_and_drop(director, member, files)
 }

@@ -76,8 +76,6 @@ pub enum RewriteRefusal {
     Damaged,
     /// An open share reads it.
     Shared,
-    /// A hold keeps it, or it looks attacked during a hold. A replacement would get neither mark.
-    Held,
     /// It is a part of a backup that has not been completed.
     Unfinished,
     /// It is a part of a backup, which gets no replacement, and somebody has pinned it.

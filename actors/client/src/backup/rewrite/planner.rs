@@ -357,8 +357,6 @@ impl RewritePlanner {
             Some(RewriteRefusal::Damaged)
         } else if self.own_facts.shared_snapshots.contains(&record.id) {
             Some(RewriteRefusal::Shared)
-        } else if record.is_held() || record.looks_attacked() && chain.iter().any(SnapshotRecord::is_held) {
-            Some(RewriteRefusal::Held)
         } else if !record.commit.complete && record.is_pinned() {
             Some(RewriteRefusal::PinnedPart)
         } else {

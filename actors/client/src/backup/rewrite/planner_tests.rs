@@ -71,9 +71,8 @@ fn each_obstacle_refuses_a_snapshot() {
         (snapshot_record(2), false, Some(Damaged)),
         (partial(snapshot_record(2)), false, None),
         (snapshot_record(3), false, Some(Shared)),
-        (marked(plain(), SnapshotRecord::HELD), false, Some(Held)),
-        (attacked.clone(), true, Some(Held)),
-        (attacked, false, None),
+        (marked(plain(), SnapshotRecord::HELD), false, None),
+        (attacked, true, None),
         (marked(plain(), SnapshotRecord::PINNED), false, None),
         (marked(partial(plain()), SnapshotRecord::PINNED), false, Some(PinnedPart)),
         (partial(snapshot_record(9)), false, Some(Unfinished)),
@@ -87,7 +86,7 @@ fn each_obstacle_refuses_a_snapshot() {
 async fn only_replaced_and_dispensable_snapshots_are_forgettable() {
     let replacement = snapshot_record(9);
     let states =
-        [Pending, Replaced(Box::new(replacement.clone())), Refused(Held), Mismatched(replacement.id), Dispensable];
+        [Pending, Replaced(Box::new(replacement.clone())), Refused(Shared), Mismatched(replacement.id), Dispensable];
     let affected = |(number, state)| AffectedSnapshot { record: snapshot_record(number), files: 1, bytes: 1, state };
     let plan = RewritePlan { affected: (1..).zip(states).map(affected).collect(), ..RewritePlan::default() };
     assert_eq!(plan.forgettable(), [&snapshot_record(2), &snapshot_record(5)]);

@@ -224,10 +224,6 @@ impl SnapshotReader for StorageReader {
         Ok(IndexSegments::default().with_read_fallbacks(Arc::new(listing)))
     }
 
-    fn knows_holds(&self) -> bool {
-        false
-    }
-
     fn rescue_options(&self) -> control::damage::Rescue {
         control::damage::Rescue::OtherLocation
     }

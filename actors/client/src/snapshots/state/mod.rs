@@ -41,8 +41,6 @@ pub struct StateLayer {
 pub struct StateSearch<'a> {
     /// The complete snapshots of the moment. An earlier one in this list wins over a later one.
     pub newest_first: &'a [SnapshotRecord],
-    /// Whether the first of them wins in any case, because the user has chosen its version of every file.
-    pub is_first_chosen: bool,
     /// The jobs to restore although they would be left out.
     pub requested_jobs: Vec<JobId>,
     /// The folders to search, even if they were deleted later. With `None`, the search covers the whole machine, and
@@ -87,9 +85,6 @@ impl StateSearch<'_> {
             let job_choice = JobChoice::new(policy.as_ref(), self.requested_jobs.clone());
             let mut state = MachineState { job_choice, ..MachineState::default() };
             let unread = self.keep_readable(&manifests, &mut state)?;
-            if !self.is_first_chosen {
-                state.prefer_held_snapshots();
-            }
             state.current_snapshots = current_snapshots(&state.snapshots, policy.as_ref());
 
             let lacking_series = self.assign_paths(reader, &mut state, &unread).await?;
@@ -226,27 +221,6 @@ impl StateSearch<'_> {
 }
 
 impl MachineState {
-    /// Lets a series that ends at a hold win over the newer snapshots of the series around it. Those may have the same
-    /// loss, which is too small a share of their data to cause a hold.
-    fn prefer_held_snapshots(&mut self) {
-        let mut seen_series = BTreeSet::new();
-        for position in 0..self.records.len() {
-            let is_newest = seen_series.insert(self.records[position].commit.series);
-            if !is_newest || !self.records[position].is_held_for_loss() {
-                continue;
-            }
-            let held = PathRegion::of(repo::sources(&self.snapshots[position]));
-            let encloses = |newer: &Snapshot| {
-                let around = PathRegion::of(repo::sources(newer));
-                held.roots().any(|source| around.contains(source)) && !around.minus(&held).is_empty()
-            };
-            if let Some(enclosing) = self.snapshots[..position].iter().position(encloses) {
-                self.records[enclosing..=position].rotate_right(1);
-                self.snapshots[enclosing..=position].rotate_right(1);
-            }
-        }
-    }
-
     /// Whether a snapshot is a candidate whose manifest was read.
     pub fn can_read(&self, snapshot: &SnapshotId) -> bool {
         self.records.iter().any(|record| record.id == *snapshot)
@@ -273,7 +247,7 @@ impl MachineState {
         let lost = view.unreadable_paths(&self.snapshots[index], &damaged.region).await?;
 
         // If the damaged snapshot shows no attack, older ones from the time of an attack have the wrong files.
-        let skips_attacked = !damaged.record.findings().looks_attacked;
+        let skips_attacked = !damaged.record.is_after_loss();
         let mut older = Vec::new();
         let mut snapshots = Vec::new();
         for (record, snapshot) in self.records.iter().zip(&self.snapshots).skip(index + 1) {

@@ -42,7 +42,7 @@ async fn newest_unreadable_snapshot_of_each_series_is_reported_and_an_outage_fai
     let reported = |newest_first: &[SnapshotRecord], kinds: [RepoErrorKind; 3]| {
         let manifests = kinds.iter().map(|kind| Some(Err(RepoError::new(*kind, "it cannot be read")))).collect();
         let mut state = MachineState::default();
-        let search = StateSearch { newest_first, is_first_chosen: false, requested_jobs: Vec::new(), folders: None };
+        let search = StateSearch { newest_first, requested_jobs: Vec::new(), folders: None };
         search.keep_readable(&manifests, &mut state).ok().map(|_| state.unreadable.len())
     };
     let mut records = Box::pin(newest_first(&[1, 2, 1].map(|number| series(number, "main")))).await;
@@ -73,12 +73,7 @@ async fn search_for_a_folder_reads_older_manifests_only_for_a_gap_in_it() {
     let newest_first: Vec<_> = history.listed.iter().rev().cloned().collect();
     for (folder, read_count) in [("/a", 1), ("/a/absent", 4)] {
         let folders = [folder.into()];
-        let search = StateSearch {
-            newest_first: &newest_first,
-            is_first_chosen: false,
-            requested_jobs: Vec::new(),
-            folders: Some(&folders),
-        };
+        let search = StateSearch { newest_first: &newest_first, requested_jobs: Vec::new(), folders: Some(&folders) };
         assert_eq!(search.run(&mut history).await.unwrap().records.len(), read_count, "{folder}");
     }
 }

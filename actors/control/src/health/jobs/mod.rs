@@ -7,11 +7,7 @@ mod lateness;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use protocol::{
     job::JobName,
@@ -20,7 +16,7 @@ use protocol::{
     wire::{EarlierGood, JobHealth},
 };
 
-use super::{MachineFacts, summaries::HeldSnapshots, terms::JobHealthPolicy};
+use super::{MachineFacts, held::HeldSnapshots, terms::JobHealthPolicy};
 use crate::{Ledger, RecordSet, ledger::RestorableSummary, problem::ProblemText, run_outcome::is_mostly_unread};
 
 /// The causes of failure about which a backup of named paths says nothing.
@@ -86,12 +82,11 @@ impl MachineFacts<'_> {
                 Some(scheduled) if is_overdue || !policy.name.is_main() => scheduled,
                 _ => job.restorable,
             };
-            let own_holds = held.of_job(policy.name.id());
             let before_failures = job.last_backup_before_failures(ledger, restorable.newest);
             let mut issues = Vec::from_iter(lateness.or_else(|| job.stopped_series_issue(ledger)));
             issues.extend(job.last_run_issues());
             issues.extend(job.torn_files_issue());
-            issues.extend(self.hold_issues(ledger, &own_holds, held));
+            issues.extend(self.hold_issues(ledger, held, policy.name.id()));
 
             summary.has_newer_incomplete |= job.restorable.has_newer_incomplete;
             is_any_on_time |= policy.overdue.is_some() && !is_overdue;
@@ -108,7 +103,7 @@ impl MachineFacts<'_> {
                 summary.overdue = summary.overdue.max(policy.overdue);
             }
             if self.policy.has_named_jobs() {
-                let before_loss = own_holds.last_good_at(ledger, restorable.newest);
+                let before_loss = held.last_good_at(ledger, |job| job == policy.name.id());
                 let last_good = before_failures.min(before_loss.or(restorable.newest));
                 summary.named_jobs.push(job.health(restorable.newest, last_good, &issues));
             }
@@ -117,10 +112,10 @@ impl MachineFacts<'_> {
             }
         }
         // A job that does not run can have holds too, as `main` does if it is off and paths are backed up by hand.
-        let mut idle_jobs: BTreeSet<_> = held.held.iter().map(|snapshot| snapshot.job).collect();
+        let mut idle_jobs = held.jobs();
         idle_jobs.retain(|id| self.policy.jobs.iter().all(|job| job.name.id() != *id));
         for id in idle_jobs {
-            for issue in self.hold_issues(ledger, &held.of_job(id), held) {
+            for issue in self.hold_issues(ledger, held, id) {
                 by_kind.entry(issue.kind.clone()).or_default().push((None, issue));
             }
         }

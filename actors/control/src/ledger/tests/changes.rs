@@ -117,6 +117,7 @@ impl Series {
             is_released: false,
             excluded: excluded.as_ref(),
             adopts_new_defaults: false,
+            ends_holds_from: None,
         });
         let findings = Findings { excluded, looks_attacked };
         let client = client(0);

@@ -123,5 +123,5 @@ fn a_review_gives_only_the_reasons_that_it_lists() {
     let record = backed_up(&[]).snapshots.remove(0).0;
     let reviewed = ReviewedSnapshot { record, disposition: None, keep: Some(vec![KeepReason::Newest.to_string()]) };
     assert!(KeepReason::Newest.keeps(&reviewed));
-    assert!(!KeepReason::BeforeShrinking.keeps(&reviewed));
+    assert!(!KeepReason::BeforeDeletion.keeps(&reviewed));
 }

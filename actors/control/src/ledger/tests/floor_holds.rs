@@ -64,7 +64,7 @@ fn weeks(series: &mut Series, count: usize) -> Vec<u64> {
 fn a_sudden_loss_stays_held_and_a_slow_one_does_not_become_sudden() {
     let mut machine = aged(sizes(&[100, 100, 10, 10, 10, 10, 10, 10]), &[2]);
     assert_eq!(prune(&mut machine), [1, 2, 3, 4, 5, 8]);
-    assert_eq!(held(&machine), [(2, KeepReason::BeforeShrinking)].into());
+    assert_eq!(held(&machine), [(2, KeepReason::BeforeDeletion)].into());
 
     let mut machine = aged(sizes(&[100, 100, 85, 72, 61, 52, 44, 37]), &[2]);
     assert_eq!(prune(&mut machine), [1, 2, 3, 4, 5, 8]);
@@ -77,7 +77,7 @@ fn the_record_that_shows_that_lost_data_came_back_stays() {
     assert_eq!(prune(&mut machine), [1, 2, 3, 4, 5, 7, 11]);
     assert_eq!(held(&machine), [].into());
     machine.drop_all();
-    assert_eq!(held(&machine), [(2, KeepReason::BeforeShrinking)].into(), "without it the hold returns");
+    assert_eq!(held(&machine), [(2, KeepReason::BeforeDeletion)].into(), "without it the hold returns");
 }
 
 #[test]

@@ -1,3 +1,4 @@
+mod alarms;
 mod attest;
 mod audit;
 mod changes;
@@ -15,7 +16,6 @@ mod imports;
 mod jobs;
 mod keys;
 mod last_consistent;
-mod last_good;
 mod pack_sources;
 mod readers;
 mod rebuild;

@@ -4,6 +4,7 @@
 mod support;
 
 mod exclusions;
+mod harmless;
 mod partial;
 mod split_chunks;
 
@@ -17,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use control::retention::{MeasuredBackup, SeriesChanges};
+use control::retention::{MeasuredBackup, SeriesChanges, thresholds::has_halved};
 use protocol::{
     failure::Failure,
     format::{
@@ -87,6 +88,7 @@ struct Machine {
     changes: SeriesChanges,
     predecessor: Option<MeasuredPredecessor>,
     ever_held: BTreeSet<u64>,
+    sizes: Vec<TreeSize>,
     rules: BackupRules,
     /// The loss of the last backup that no exclusion explains.
     unexplained: TreeSize,
@@ -119,6 +121,7 @@ impl Machine {
             changes,
             predecessor: None,
             ever_held: BTreeSet::new(),
+            sizes: Vec::new(),
             rules: BackupRules::default(),
             unexplained: TreeSize::default(),
         }
@@ -179,7 +182,8 @@ impl Machine {
         let sequence = facts.sequence;
         let at = UnixMillis::of_day(sequence as u32);
         let measured =
-            measure_tree(&self.trees, &tree, at, self.predecessor, &self.changes, keys.domain().generation).await;
+            measure_tree(&self.trees, &tree, at, self.predecessor, (&self.changes, None), keys.domain().generation)
+                .await;
         let SnapshotMeasurement { size, comparison, excluded } = measured.unwrap().unwrap();
         let lost = comparison.snapshot_losses().first().map(|loss| loss.size).unwrap_or_default();
         self.unexplained = lost.minus(excluded.as_ref().map(|excluded| excluded.data).unwrap_or_default());
@@ -193,9 +197,21 @@ impl Machine {
             is_released: false,
             excluded: excluded.as_ref(),
             adopts_new_defaults: false,
+            ends_holds_from: None,
         });
+        self.sizes.push(size);
         self.ever_held.extend(self.changes.bases_to_hold());
         self.changes.bases_to_hold().into_iter().collect()
+    }
+
+    /// Checks that twelve weeks or more have passed without replaced data or a sudden shrinking.
+    #[track_caller]
+    fn assert_no_alarm(&self) {
+        assert!(self.sizes.len() >= 84);
+        assert_eq!(self.ever_held, BTreeSet::new());
+        for sizes in self.sizes.windows(1 + protocol::limits::SUDDEN_BACKUPS) {
+            assert!(!sizes.iter().any(|later| has_halved(sizes[0], *later)), "{sizes:?}");
+        }
     }
 
     /// A machine with 60 documents and three ordinary days behind it.
@@ -278,96 +294,4 @@ async fn a_rotation_holds_nothing_and_hides_no_ransomware() {
     machine.rotate();
     machine.encrypt_documents(0..60);
     assert_eq!(machine.back_up().await, [3]);
-}
-
-#[tokio::test]
-async fn a_growing_photo_library_is_never_held() {
-    let mut machine = Machine::new();
-    let mut count = 0;
-    for day in 0..DAYS {
-        // Every third week ends with a trip, and half of its photos are deleted on the next day.
-        let added = if day % 21 == 0 { 30 } else { pick(day, 3) };
-        if day % 21 == 1 {
-            for number in count - 15..count {
-                machine.remove(&format!("{}/{number}.jpg", number / 25));
-            }
-        }
-        for number in count..count + added {
-            machine.write(&format!("{}/{number}.jpg", number / 25), noise(number, 10_000));
-        }
-        count += added;
-        machine.write("catalog.db", text(1000 + day, 5000 + 20 * count as usize));
-        machine.back_up().await;
-    }
-    assert_eq!(machine.ever_held, BTreeSet::new());
-}
-
-/// Compression spreads each change over the rest of a file, so two dumps share no chunk.
-#[tokio::test]
-async fn daily_compressed_dumps_are_never_held() {
-    for kept in [1, 7] {
-        let mut machine = Machine::new();
-        for day in 0..DAYS {
-            let len = 100_000 + 300 * day + pick(day, 10_000);
-            machine.write(&format!("dump-{day}.sql.gz"), noise(day, len as usize));
-            if day >= kept {
-                machine.remove(&format!("dump-{}.sql.gz", day - kept));
-            }
-            machine.back_up().await;
-        }
-        assert_eq!(machine.ever_held, BTreeSet::new(), "with {kept} dumps");
-    }
-}
-
-#[tokio::test]
-async fn a_virtual_machine_image_is_never_held() {
-    const LEN: usize = 600_000;
-    let mut machine = Machine::new();
-    let mut image = noise(0, LEN);
-    for day in 0..DAYS {
-        let mut overwrite = |seed: u64, offset: usize, len: usize| {
-            image[offset..offset + len].copy_from_slice(&noise(seed, len));
-        };
-        // The guest is off on weekends. It writes its journal and swap space, scattered blocks, and a monthly update.
-        if day % 7 < 5 {
-            overwrite(1 + day, 0, LEN / 20);
-            for seed in 1000 * day + 100..1000 * day + 102 + pick(day, 8) {
-                overwrite(seed, pick(seed, LEN as u64 - 16) as usize, 16);
-            }
-        }
-        if day % 28 == 15 {
-            overwrite(500 + day, pick(day, LEN as u64 / 2) as usize, LEN / 5);
-        }
-        machine.write("guest.img", image.clone());
-        machine.back_up().await;
-    }
-    assert_eq!(machine.ever_held, BTreeSet::new());
-}
-
-#[tokio::test]
-async fn a_source_tree_is_held_only_at_its_first_switch_to_a_very_different_branch() {
-    const FILES: u64 = 100;
-    let mut machine = Machine::new();
-    let mut revisions = [0; FILES as usize];
-    let mut checked_out = [u64::MAX; FILES as usize];
-    machine.write(".git/objects/pack", noise(0, 50_000));
-    for day in 0..DAYS {
-        revisions[pick(day, FILES) as usize] = day;
-        machine.write(&format!(".git/objects/{day}"), noise(1 + day, 700));
-        // Each feature branch differs in a fifth of the files, and the old release in four fifths.
-        let feature = day / 10;
-        for number in 0..FILES {
-            let revision = match day % 10 {
-                2 | 3 if number % 5 == feature % 5 => 100 + feature,
-                7 if number % 5 != 0 => 200,
-                _ => revisions[number as usize],
-            };
-            if std::mem::replace(&mut checked_out[number as usize], revision) != revision {
-                machine.write(&format!("src/{}/{number}.rs", number / 10), text(1000 * revision + number, 3000));
-            }
-        }
-        machine.back_up().await;
-    }
-    assert_eq!(machine.ever_held, BTreeSet::from([7]));
-    assert_eq!(machine.changes.bases_to_hold(), BTreeSet::new(), "the switch back has ended the hold");
 }

@@ -3,13 +3,13 @@
 use super::*;
 
 /// Random bytes behind the signature of a compressed format.
-fn compressed(signature: &[u8], seed: u64, len: usize) -> Vec<u8> {
+pub(super) fn compressed(signature: &[u8], seed: u64, len: usize) -> Vec<u8> {
     [signature, &noise(seed, len)].concat()
 }
 
 impl Machine {
     /// A machine whose documents are a small part of its bytes and chunks, with three ordinary days behind it.
-    async fn with_photos(documents: u64) -> Self {
+    pub(super) async fn with_photos(documents: u64) -> Self {
         let mut machine = Self::new();
         for number in 0..100 {
             machine.write(&format!("photos/{number}.jpg"), compressed(b"\xff\xd8\xff", number, 30_000));
@@ -143,55 +143,4 @@ async fn deleted_and_moved_directories_do_not_stay() {
     }
     assert_eq!(machine.back_up().await, NONE);
     assert_eq!(machine.changes.before_wiped_directories(), BTreeSet::new());
-}
-
-#[tokio::test]
-async fn a_desktop_with_upgrades_a_browser_mail_and_builds_is_never_held() {
-    let mut machine = Machine::with_photos(100).await;
-    let mut kernel = None;
-    let mut most_kept = 0;
-    for day in 0..DAYS {
-        let seed = |kind: u64, number: u64| (1 + day) * 100_000 + kind * 1000 + number;
-        // Every third week, an upgrade replaces the kernel's modules, some programs and their manual pages.
-        if day % 21 == 0 {
-            for number in 0..220 {
-                if let Some(old) = &kernel {
-                    machine.remove(&format!("usr/modules/{old}/{number}.ko.xz"));
-                }
-                let module = compressed(b"\xfd7zXZ\0", seed(0, number), 700);
-                machine.write(&format!("usr/modules/{day}/{number}.ko.xz"), module);
-            }
-            kernel = Some(day);
-            for number in 0..30 {
-                machine.write(&format!("usr/bin/{number}"), text(seed(1, number), 2000));
-                machine.write(&format!("usr/man/{number}.gz"), compressed(b"\x1f\x8b\x08", seed(2, number), 800));
-            }
-        }
-        // A browser rewrites its databases, and stores responses in Brotli, which has no signature.
-        machine.write("browser/places.sqlite", text(seed(3, 0), 20_000));
-        for number in 0..15 + pick(day, 15) {
-            machine.write(&format!("browser/storage/{number}"), noise(seed(4, number), 800));
-        }
-        // Mail arrives, is read on the next day, and is partly deleted after a week.
-        for number in 0..4 {
-            machine.write(&format!("mail/new/{day}.{number}"), text(4 * day + number + 50_000, 900));
-            if let Some(read) = day.checked_sub(1) {
-                machine.remove(&format!("mail/new/{read}.{number}"));
-                machine.write(&format!("mail/cur/{read}.{number}:2,S"), text(4 * read + number + 50_000, 900));
-            }
-        }
-        if let Some(old) = day.checked_sub(7) {
-            machine.remove(&format!("mail/cur/{old}.0:2,S"));
-        }
-        // A project is built anew on some days.
-        if pick(500 + day, 6) == 0 {
-            for number in 0..80 {
-                machine.write(&format!("project/build/{number}.o"), text(seed(5, number), 900));
-            }
-        }
-        machine.back_up().await;
-        most_kept = most_kept.max(machine.changes.before_wiped_directories().len());
-    }
-    assert_eq!(machine.ever_held, BTreeSet::new());
-    assert!((1..=2).contains(&most_kept), "{most_kept} snapshots stayed without an alert");
 }

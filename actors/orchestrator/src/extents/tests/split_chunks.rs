@@ -68,7 +68,7 @@ async fn renaming_copying_restoring_and_a_busy_day_hold_nothing_but_encryption_d
 }
 
 #[tokio::test]
-async fn sparse_encryption_of_a_quiet_database_loses_most_of_its_chunks() {
+async fn scattered_edits_of_a_quiet_database_lose_only_their_small_chunks() {
     let machine = Machine::with_chunker(DATABASE_CHUNKER);
     let mut server = Server { machine, database: noise(1, DATABASE_BYTES) };
     server.edit("database", 0);
@@ -81,10 +81,10 @@ async fn sparse_encryption_of_a_quiet_database_loses_most_of_its_chunks() {
     assert!(server.machine.trees.chunks.len() > 1000, "the database is not split");
 
     let size = server.machine.predecessor.unwrap().size;
-    server.edit_evenly(0..DATABASE_BYTES, 999);
-    server.machine.back_up().await;
+    server.edit_evenly(0..DATABASE_BYTES, 6000);
+    assert_eq!(server.machine.back_up().await, NONE);
     let lost = server.machine.unexplained;
-    assert!(lost.chunks > size.chunks / 2, "{lost:?} of {size:?}");
+    assert!(lost.bytes > 0 && lost.bytes < size.bytes / 4, "{lost:?} of {size:?}");
 }
 
 #[tokio::test]

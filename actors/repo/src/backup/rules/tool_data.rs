@@ -3,7 +3,7 @@
 //! A snapshot repeats a whole tree under another path, where no exclusion by path applies. Such directories can be
 //! anywhere, so they are recognised by their structure.
 //!
-//! Invariant: a name alone never excludes anything.
+//! Invariant: a name alone never excludes a directory.
 
 use std::sync::Arc;
 
@@ -11,11 +11,13 @@ use env::{
     Files,
     files::{Directory, Kind, Metadata, Name},
 };
-use protocol::path::{OsStr, Path};
+use protocol::path::{OsStr, OsStrExt as _, Path};
 
 use super::{matcher::ExclusionMatcher, protected::OBJECT_DIRECTORIES};
 use crate::data_dirs::DataDir;
 
+/// The end of the name of a file that a recovery has replaced by the version of an earlier backup.
+pub const SET_ASIDE_SUFFIX: &str = ".before-recovery";
 /// The directories in which Snapper, btrbk and file servers keep their snapshots, each with a device number of its own.
 const SNAPSHOT_DIRECTORIES: [&str; 6] =
     [".snapshots", "@snapshots", "_btrbk_snap", "btrbk_snapshots", ".snapshot", "#snapshot"];
@@ -38,8 +40,8 @@ pub(super) enum ContainerEngine {
     Podman,
 }
 
-/// The reason, if an entry of `parent_dir` is excluded as another tool's file system snapshot or container layers.
-/// `source` is the innermost source around it.
+/// The reason, if an entry of `parent_dir` is excluded as another tool's file system snapshot or container layers,
+/// or as a file that a recovery has set aside. `source` is the innermost source around it.
 pub fn exclusion_reason(
     matcher: &ExclusionMatcher,
     source: &Path,
@@ -48,7 +50,9 @@ pub fn exclusion_reason(
     metadata: &Metadata,
 ) -> Option<&'static str> {
     if metadata.kind != Kind::Directory {
-        return None;
+        // Deleting an attacker's files after a recovery must not look like a loss.
+        let is_set_aside = path.as_os_str().as_bytes().ends_with(SET_ASIDE_SUFFIX.as_bytes()) && path != source;
+        return is_set_aside.then_some("a recovery has set it aside");
     }
     if let Some(tool_dir) = tool_dir_if_snapshot(parent_dir, path, metadata) {
         // A user who names a source inside the tool's directory wants those snapshots.

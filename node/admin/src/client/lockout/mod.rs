@@ -2,22 +2,28 @@
 //!
 //! Invariant: every step can be repeated, so a second run finishes an interrupted one. No step releases a hold.
 
-mod attacks;
-mod pins;
 mod replacement;
 
 use std::time::Duration;
 
-use control::snapshots::Moment;
+use control::snapshots::{Moment, has_earlier_good_state};
 use node_host::{human, text::escape_controls};
 use node_session::{
     command, error::CliError, lookup::domain::domains, selection::moment::TypedMoment, session::OperatorSession,
 };
-use protocol::{ids::SnapshotId, record::Domain, time::UnixMillis, wire::ClientStatus};
+use protocol::{
+    ids::{LeaseId, SnapshotId},
+    record::{self, Domain, Revoked},
+    replicated::{LossKind, SnapshotRecord},
+    time::UnixMillis,
+    wire::ClientStatus,
+};
 
-use self::pins::GoodSnapshots;
 pub use self::replacement::{ReplacementRoute, unsaved_kit_warning};
-use super::revoke::{client_label, clone_warnings};
+use super::{
+    comparisons,
+    revoke::{client_label, clone_warnings},
+};
 use crate::{
     domain::rotate::DomainRotation,
     token::recovery::{self, RecoveryTokenRequest},
@@ -26,14 +32,29 @@ use crate::{
 /// The lifetime of the recovery token, which is the default of `token create`.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
 
+const UNCOMPARED: &str = "Warning: the orchestrators have not compared the newest snapshots yet, so an attack in them is \
+                          unnoticed. Repeat the lockout in a few minutes, or with a time before the attack.";
+const UNNOTICED: &str = "Nuthatch has noticed no attack, so the newest snapshots count as good. If they are not, repeat \
+                         the lockout with a time before the attack, before any machine takes over.";
+
 /// A lockout that has been checked, and has changed nothing yet.
 pub struct Lockout {
     client: ClientStatus,
-    /// The admin's word on when the machine was last good. Without it, the holds decide.
-    good_until: Option<UnixMillis>,
+    /// The facts to store. Without the admin's time, the alarms decide when the machine was last good.
+    facts: record::Lockout,
     domain: Domain,
     route: ReplacementRoute,
     clone_warnings: Vec<String>,
+}
+
+/// The state that a replacement gets.
+struct LastGoodState {
+    /// Its snapshots, oldest first.
+    ids: Vec<SnapshotId>,
+    /// All snapshots and the newest of those, as the object of "hold".
+    description: String,
+    /// The reason to doubt that it is good.
+    warning: Option<String>,
 }
 
 /// What a lockout would do.
@@ -42,7 +63,7 @@ pub struct LockoutPreview {
     pub steps: Vec<String>,
     /// The facts that may call for another time, or for another revocation.
     pub warnings: Vec<String>,
-    /// The snapshots to pin, including those that are pinned already.
+    /// The snapshots of the last good state.
     pub pinned: Vec<SnapshotId>,
 }
 
@@ -54,14 +75,18 @@ pub struct LockoutOutcome {
     pub recovery_token: Option<String>,
     /// The instructions for the replacement, and then the warnings and the later steps.
     pub notes: Vec<String>,
-    /// The pinned snapshots of the good state.
+    /// The snapshots of the last good state.
     pub pinned: Vec<SnapshotId>,
 }
 
-/// The time up to which the admin calls the machine good, or `None` if the holds decide. It ends a second, so that it
+/// The time up to which the admin calls the machine good, or `None` if the alarms decide. It ends a second, so that it
 /// selects the same snapshots once it is printed and typed again.
 pub fn resolve_good_until(typed: Option<TypedMoment>, now: UnixMillis) -> Result<Option<UnixMillis>, CliError> {
-    let Some(Moment::At(time)) = typed.map(TypedMoment::resolve).transpose()? else { return Ok(None) };
+    let time = match typed.map(TypedMoment::resolve).transpose()? {
+        Some(Moment::At(time)) => time,
+        Some(Moment::Now) => now,
+        Some(Moment::LastGood) | None => return Ok(None),
+    };
     let end_of_second = |time: UnixMillis| UnixMillis(time.0 / 1000 * 1000 + 999);
     if time > end_of_second(now) {
         return Err(
@@ -69,6 +94,25 @@ pub fn resolve_good_until(typed: Option<TypedMoment>, now: UnixMillis) -> Result
         );
     }
     Ok(Some(end_of_second(time)))
+}
+
+fn last_lease(listed: &[SnapshotRecord]) -> Option<LeaseId> {
+    listed.iter().map(|snapshot| snapshot.commit.lease).max()
+}
+
+/// Fails unless a restore at this time would find a snapshot.
+fn require_snapshot_until(listed: &[SnapshotRecord], time: UnixMillis) -> Result<(), CliError> {
+    if !Moment::At(time).newest_of_each_series(listed).is_empty() {
+        return Ok(());
+    }
+    let hint = match Moment::Now.snapshots(listed).iter().find(|snapshot| snapshot.commit.complete) {
+        Some(oldest) => {
+            format!("Its oldest is from {}. Give that time or a later one.", human::time(oldest.taken_at()))
+        }
+        None => "Leave out the time.".to_owned(),
+    };
+    let message = format!("nothing was changed, because the machine has no snapshot up to {}", human::time(time));
+    Err(CliError::not_found(message).hint(hint))
 }
 
 impl Lockout {
@@ -85,24 +129,38 @@ impl Lockout {
         let domain = domains(session).await?.into_iter().find(|domain| domain.id == enrollment.domain);
         let domain = domain
             .ok_or_else(|| CliError::not_found(format!("the domain of {} has been removed", client_label(client))))?;
+        let listed = session.operator.snapshots(enrollment.client).await?;
         if let Some(time) = good_until {
-            pins::require_snapshot_until(&session.operator.snapshots(enrollment.client).await?, time)?;
+            require_snapshot_until(&listed, time)?;
         }
+        // A repeated lockout keeps the time of the earlier one, until that machine's files are back.
+        let mut alarms = listed.iter().filter_map(SnapshotRecord::alarm);
+        let earlier = alarms.find(|alarm| alarm.is_open && alarm.kind == LossKind::LockedOut);
+        let facts = record::Lockout {
+            certificate: enrollment.certificate_number,
+            through: last_lease(&listed),
+            good_until: good_until.or(earlier.map(|alarm| alarm.good_until)),
+            generation: domain.generation,
+            refuses_kit: route.needs_token(),
+        };
         let clone_warnings = clone_warnings(&session.operator.clients().await?, enrollment.client);
-        Ok(Self { client: client.clone(), good_until, domain, route, clone_warnings })
+        Ok(Self { client: client.clone(), facts, domain, route, clone_warnings })
     }
 
     /// Describes the steps, and changes nothing.
     #[env::boxed]
     pub async fn preview(&self, session: &OperatorSession) -> Result<LockoutPreview, CliError> {
-        let good = GoodSnapshots::fetch(session, &self.client, self.good_until).await?;
-        let rotation = DomainRotation::plan(session, &self.domain).await?;
+        let good = self.last_good_state(session).await?;
+        let rotation = self.plan_rotation(session).await?;
 
         let mut steps = Vec::new();
         if !self.client.revoked {
             steps.push(format!("revoke the keys of {}", client_label(&self.client)));
         }
-        steps.push(format!("pin {}", good.description()));
+        if self.facts.refuses_kit {
+            steps.push("refuse its recovery kit, which may be on its disk".to_owned());
+        }
+        steps.push(format!("hold {}", good.description));
         steps.push(format!("replace the secret of the domain {}", escape_controls(&self.domain.name)));
         steps.extend(rotation.side_effects());
         steps.push(self.route.preview_step().to_owned());
@@ -116,42 +174,90 @@ impl Lockout {
     #[env::boxed]
     pub async fn apply(&self, session: &OperatorSession, reason: &str) -> Result<LockoutOutcome, CliError> {
         // The keys come first, because the other steps wait for the storage, and may fail with it.
-        if !self.client.revoked {
-            session.operator.revoke_keys(&self.client.enrollment, reason).await?;
-        }
-        self.finish(session).await.map_err(|mut error| {
+        session.operator.lock_out(self.client.enrollment.client, self.facts, reason).await?;
+        self.finish(session, reason).await.map_err(|mut error| {
             let cure = error.hint.take().map(|hint| hint + " ").unwrap_or_default();
             error.hint(format!("{cure}The machine's keys are revoked. Repeat the lockout to finish the other steps."))
         })
     }
 
-    async fn finish(&self, session: &OperatorSession) -> Result<LockoutOutcome, CliError> {
-        let rotation = DomainRotation::plan(session, &self.domain).await?;
-        rotation.revoke_tokens(session).await?;
+    /// The rotation spares the lines of other lockouts, which no locked-out machine has seen.
+    async fn plan_rotation(&self, session: &OperatorSession) -> Result<DomainRotation, CliError> {
+        let mut rotation = DomainRotation::plan(session, &self.domain).await?;
+        let ids: Vec<_> = rotation.usable_tokens.iter().map(|token| token.token).collect();
+        let mut lines = session.operator.recovery_terms(&ids).await?;
+        lines.retain(|_, terms| terms.revoked != Revoked::No && terms.client != self.client.enrollment.client);
+        rotation.usable_tokens.retain(|token| !lines.contains_key(&token.token));
+        Ok(rotation)
+    }
 
-        // The machine can add no snapshot any more, so this choice is final.
-        let good = GoodSnapshots::fetch(session, &self.client, self.good_until).await?;
-        good.pin(session).await?;
+    /// Has the orchestrators compare the newest snapshots first, because only that reveals an attack in them.
+    async fn last_good_state(&self, session: &OperatorSession) -> Result<LastGoodState, CliError> {
+        let client = self.client.enrollment.client;
+        comparisons::await_review(session, client).await?;
+        let listed = session.operator.snapshots(client).await?;
+        let state = self.facts.good_until.map_or(Moment::LastGood, Moment::At).newest_of_each_series(&listed);
+        let mut description = format!("its {}", human::counted(listed.len() as u64, "snapshot"));
+        if let Some(newest) = state.first() {
+            description += &format!(
+                ", of which the last good one is {} from {}",
+                newest.id.short(),
+                human::time(newest.taken_at())
+            );
+        }
+
+        let mut alarms = state.iter().filter_map(|snapshot| snapshot.alarm());
+        let warning = if let Some(alarm) = alarms.find(|alarm| alarm.kind != LossKind::LockedOut) {
+            Some(format!(
+                "Warning: the last good state comes after another loss. Unless that was intended, repeat the lockout with \
+                 the time {}, before any machine takes over.",
+                UnixMillis(alarm.good_until.0.saturating_sub(1000)).utc()
+            ))
+        } else if self.facts.good_until.is_none() && !has_earlier_good_state(&listed) {
+            Some(if listed.iter().all(SnapshotRecord::is_examined) { UNNOTICED } else { UNCOMPARED }.to_owned())
+        } else {
+            None
+        };
+        Ok(LastGoodState { ids: state.iter().rev().map(|snapshot| snapshot.id).collect(), description, warning })
+    }
+
+    async fn finish(&self, session: &OperatorSession, reason: &str) -> Result<LockoutOutcome, CliError> {
+        let client = self.client.enrollment.client;
+        // A backup may have ended before the keys were revoked. The machine can add no snapshot any more.
+        let through = last_lease(&session.operator.snapshots(client).await?);
+        if through > self.facts.through {
+            session.operator.lock_out(client, record::Lockout { through, ..self.facts }, reason).await?;
+        }
+        let rotation = self.plan_rotation(session).await?;
+        rotation.revoke_tokens(session).await?;
+        let good = self.last_good_state(session).await?;
 
         // A member's secrets are also encrypted to its kit, with which the attacker could fetch them.
         let mut locked_out = session.domain_members(&self.domain).await?;
         locked_out.retain(|member| member.revoked);
-        let exposed = locked_out.iter().filter(|member| replacement::is_kit_exposed(member));
-        let withheld_from: Vec<_> = exposed.map(|member| member.enrollment.client).collect();
+        let mut withheld_from = Vec::new();
+        for member in locked_out.iter().filter(|member| replacement::is_kit_exposed(member)) {
+            let lockout = session.operator.lockout(member.enrollment.client).await?;
+            if !lockout.is_some_and(|lockout| {
+                lockout.refuses_kit && lockout.certificate == member.enrollment.certificate_number
+            }) {
+                withheld_from.push(member.enrollment.client);
+            }
+        }
         session.domain_secrets(&self.domain).await?;
         session.operator.rotate_domain_without(&self.domain.id, &withheld_from).await?;
 
         // The token comes last, because it carries the new secret.
         let mut recovery_token = None;
         if self.route.creates_token() {
-            let client = &self.client.enrollment.client.to_string();
+            let client = &client.to_string();
             let request = RecoveryTokenRequest { client, is_read_only: false, lifetime: TOKEN_LIFETIME, name: None };
             recovery_token = Some(recovery::create(session, request).await?.text);
         }
 
         let mut summary = vec![
             format!("Revoked the keys of {}.", client_label(&self.client)),
-            format!("Pinned {}.", good.description()),
+            format!("A hold keeps {}.", good.description),
             format!("Replaced the secret of the domain {}.", escape_controls(&self.domain.name)),
         ];
         if !rotation.usable_tokens.is_empty() {
@@ -159,22 +265,13 @@ impl Lockout {
             summary.push(format!("Revoked {count}."));
         }
 
-        let mut notes = self.route.instructions(session, &self.client, good.restore_time);
+        let mut notes = self.route.instructions(session, &self.client);
         if replacement::is_kit_exposed(&self.client) && self.route == ReplacementRoute::Kit {
             let deliver = command!("nuthatch domain deliver {}", self.domain.name);
             notes.push(format!("After the recovery, run {deliver} here to give the replacement the new secret."));
         }
-        locked_out.retain(|other| other.enrollment.client != self.client.enrollment.client);
-        for other in locked_out.iter().filter(|other| ReplacementRoute::of(other).creates_token()) {
-            let create = command!("nuthatch token create --recover {}", other.enrollment.client.short());
-            notes.push(format!(
-                "An earlier line for {} no longer works. For a new one, run {create}.",
-                client_label(other)
-            ));
-        }
-        notes.extend(good.warning.clone());
+        notes.extend(good.warning);
         notes.extend_from_slice(&self.clone_warnings);
-        notes.extend(good.unpin_advice());
         Ok(LockoutOutcome { summary, recovery_token, notes, pinned: good.ids })
     }
 }

@@ -2,7 +2,7 @@
 
 use control::network::addresses;
 use node_session::{advice::AdvisedCommand, command, session::OperatorSession};
-use protocol::{time::UnixMillis, wire::ClientStatus};
+use protocol::wire::ClientStatus;
 
 /// The keys with which a replacement takes over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +55,11 @@ impl ReplacementRoute {
         matches!(self, Self::RecoveryKey | Self::Escrow)
     }
 
+    /// Whether a replacement can take over with a recovery token, so that the kit need not keep working.
+    pub(super) fn needs_token(self) -> bool {
+        self.creates_token() || self == Self::TokenFromTerminal
+    }
+
     pub(super) fn preview_step(self) -> &'static str {
         match self {
             Self::RecoveryKey | Self::Escrow => "show the line with which a clean machine takes over",
@@ -64,16 +69,9 @@ impl ReplacementRoute {
     }
 
     /// The sentences that lead to the good state on a clean machine.
-    pub(super) fn instructions(
-        self,
-        session: &OperatorSession,
-        client: &ClientStatus,
-        good_until: Option<UnixMillis>,
-    ) -> Vec<String> {
+    pub(super) fn instructions(self, session: &OperatorSession, client: &ClientStatus) -> Vec<String> {
         let id = client.enrollment.client.short();
-        // These commands run on another machine, whose time zone may differ.
-        let moment = good_until.map_or_else(|| "last-good".to_owned(), |time| time.to_string().replace(' ', "T"));
-        let at_moment = |command: AdvisedCommand| command.words("--at").arg(&moment).as_written();
+        let at_moment = |command: AdvisedCommand| command.words("--at last-good").as_written();
         let by_token = at_moment(command!("nuthatch recover --token-file FILE --to FOLDER"));
 
         let first_step = match self {
@@ -110,7 +108,7 @@ impl ReplacementRoute {
 
         let mut sentences = vec![first_step];
         sentences.extend(unsaved_kit_warning(client));
-        if is_kit_exposed(client) && self != Self::ReadOnly {
+        if is_kit_exposed(client) && self == Self::Kit {
             sentences.push(format!(
                 "Recover soon: the kit is still on the old disk, and lets the attacker read the backups or take over \
                  first. If you cannot, revoke the machine permanently with {}.",

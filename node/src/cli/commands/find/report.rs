@@ -1,7 +1,7 @@
 //! The parts of their output that `find` and `versions` have in common.
 
 use actors_client::snapshots::SearchResults;
-use control::snapshots::{DataLoss, NoMatch, SnapshotFilter};
+use control::snapshots::{NoMatch, SnapshotFilter};
 use node_host::{
     human,
     text::{escape_controls, listed_path, safe_path},
@@ -14,6 +14,7 @@ use node_session::{
     selection::no_match_error,
     terminal::output::CommandOutput,
 };
+use protocol::replicated::{LossKind, SnapshotRecord};
 use protocol::{format::tree::EntryContent, path::Path};
 use repo::PathVersion;
 use schemars::JsonSchema;
@@ -132,14 +133,18 @@ pub fn source_labels(results: &SearchResults, version: &PathVersion) -> String {
 pub fn example_version<'a>(results: &'a SearchResults, session: &ReaderSession) -> Option<(&'a Path, &'a PathVersion)> {
     let first = results.paths.first()?;
     let newest = first.versions.first()?;
-    let version_before = |loss: &DataLoss| {
-        let is_before = |version: &&PathVersion| {
-            results.snapshots_of(version).any(|snapshot| snapshot.record.id == loss.earlier.id)
-        };
-        let before = first.versions.iter().find(is_before)?;
-        loss.affects(Some(&before.entry.what), Some(&newest.entry.what)).then_some(before)
+    let version_in = |earlier: &SnapshotRecord| {
+        first
+            .versions
+            .iter()
+            .find(|version| results.snapshots_of(version).any(|snapshot| snapshot.record.id == earlier.id))
     };
-    Some((&first.path, session.cautions.listed_losses().iter().find_map(version_before).unwrap_or(newest)))
+    // After a deletion, a changed file is an ordinary edit.
+    let is_attacked = results
+        .snapshots_of(newest)
+        .all(|listed| listed.record.alarm().is_some_and(|alarm| alarm.kind > LossKind::Deleted));
+    let before_loss = session.cautions.listed_before_losses().iter().find_map(version_in);
+    Some((&first.path, before_loss.filter(|_| is_attacked).unwrap_or(newest)))
 }
 
 /// The commands that bring a version back, indented and ready to be copied into a shell.

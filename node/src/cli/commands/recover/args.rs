@@ -39,8 +39,8 @@ use super::{RecoverReport, answers::Answers};
 /// Files keep their absolute paths below that directory, and the paths given with --first are restored before the rest.
 /// A job that has `wait_for`, or that the policy no longer has, is only listed unless you name it with --with-job.
 ///
-/// After ransomware, add --at last-good. If no hold has noticed the attack, give --at a time before it. While a hold is
-/// open, a terminal proposes the last good state unless you give --yes.
+/// After an alarm or a lockout with a time, a terminal asks whether you want the last good state or the newest one.
+/// With --yes, give --at last-good or --at now. If nothing has noticed an attack, give --at a time before it.
 ///
 /// Unless you give --yes, the command asks before it takes over the client, and again after it has listed the snapshots
 /// that it will restore.
@@ -76,7 +76,7 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "DEST")]
     pub(super) to: Option<std::path::PathBuf>,
     /// Restore the machine as it was at this time: 2026-01-31, "2026-01-31 14:30", yesterday, or 3d for three days ago.
-    /// `last-good` takes each job from before a loss that a hold has noticed.
+    /// `last-good` means the moment before an alarm, and `now` the newest state in spite of one.
     #[arg(long, value_name = "TIME", value_parser = TypedMoment::parse)]
     pub(super) at: Option<TypedMoment>,
     /// Restore this absolute path of the old machine first. May be given several times.
@@ -138,13 +138,13 @@ pub struct RecoverArgs {
 
 impl RecoverArgs {
     /// The arguments of a guided run whose takeover `setup` has previewed.
-    pub(super) fn for_setup(data: DataArgs, may_ask: bool) -> Self {
+    pub(super) fn for_setup(data: DataArgs, at: Option<TypedMoment>, may_ask: bool) -> Self {
         Self {
             orchestrators: Vec::new(),
             kit_file: "-".into(),
             token_file: None,
             to: None,
-            at: None,
+            at,
             first: Vec::new(),
             with_jobs: Vec::new(),
             overwrite: None,

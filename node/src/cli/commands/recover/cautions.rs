@@ -1,8 +1,13 @@
-//! The wording of the cautions that only `recover` has. The kinds are stable names in its JSON output.
+//! Shows the cautions of a recovery, and words those that only `recover` has. The kinds are stable names in its JSON output.
 
-use actors_client::UnfinishedRecovery;
-use actors_client::snapshots::{LeftOutReason, StateLayer};
-use control::{advice::Cure, snapshots::Moment};
+use actors_client::{
+    Client, SnapshotReader as _, UnfinishedRecovery,
+    snapshots::{LeftOutReason, SelectionScope, StateLayer, select},
+};
+use control::{
+    advice::Cure,
+    snapshots::{DataLoss, Moment, SnapshotRef},
+};
 use node_host::{
     human,
     text::{escape_controls, safe_path, shell_word},
@@ -10,7 +15,8 @@ use node_host::{
 use node_session::{
     advice::ShellWord,
     command,
-    selection::{CautionLevel, CautionWording, moment::at_value},
+    error::CliError,
+    selection::{CautionLevel, CautionReporter, CautionWording, moment::at_value},
 };
 use protocol::{
     ids::SnapshotId,
@@ -166,4 +172,40 @@ mod tests {
         let text = device_image(SnapshotId([0; 32]), Path::new("/dev/disk/by-label/my disk")).text;
         assert!(text.ends_with(":'/dev/disk/by-label/my disk' DEVICE"), "{text}");
     }
+}
+
+/// Shows the cautions of the layers' snapshots, and returns the earlier ones that they name for having more data.
+pub async fn show_for_layers(
+    client: &mut Client,
+    all: &[SnapshotRecord],
+    layers: &[StateLayer],
+    reporter: &CautionReporter,
+) -> Result<Vec<SnapshotId>, CliError> {
+    let scope = SelectionScope::of(all);
+    // The recovery takes a missing disk from the earlier snapshot.
+    let is_filled =
+        |loss: &DataLoss| loss.alarm.is_none() && layers.iter().any(|layer| Some(layer.record.id) == loss.earlier_id());
+    for layer in layers {
+        let address = SnapshotRef::IdPrefix(layer.record.id.to_string()).into();
+        for caution in Box::pin(select(client, &scope, &address, &[])).await?.cautions {
+            if !caution.loss().is_some_and(is_filled) {
+                reporter.show(&caution);
+            }
+        }
+        // The restore of the layer reports a manifest that cannot be read.
+        if let Ok(snapshot) = client.show(&layer.record).await {
+            reporter.show_failed_dumps(&snapshot);
+        }
+    }
+    if client.has_returned_backups().await {
+        let text = format!(
+            "This machine may have newer backups than those that are restored here: a copy has some that the server \
+             does not list. {} lists them, with that copy's mount point or address as LOCATION. Restore them with the \
+             same options.",
+            command!("nuthatch snapshots --kit-file FILE --from-storage LOCATION").as_written()
+        );
+        let level = CautionLevel::Warning;
+        reporter.show_worded(CautionWording { kind: "unlisted_backups", level, text, alternative: None });
+    }
+    Ok(reporter.larger_snapshots())
 }

@@ -1,4 +1,4 @@
-//! `recover` without arguments on a terminal: the questions before the takeover, and the choice of the moment.
+//! `recover` without arguments on a terminal: the questions before the takeover.
 //!
 //! Invariant: the pasted line is read as a token and never run, because the server that made it must not choose code on
 //! the machine at which the words are typed.
@@ -6,12 +6,9 @@
 use std::path::{Path, PathBuf};
 
 use actors_client::{ClientProfile, ClientRecovery, UnfinishedRecovery, is_scheduled, runs::JobRuns};
-use control::{
-    advice::Cure,
-    snapshots::{Moment, has_earlier_good_state},
-};
+use control::advice::Cure;
 use env::Env;
-use node_host::{human, os, text::safe_path};
+use node_host::{os, text::safe_path};
 use node_session::{
     command,
     error::CliError,
@@ -24,7 +21,7 @@ use node_session::{
         output::{CommandOutput, print_stderr},
     },
 };
-use protocol::{recovery_token::RecoveryToken, replicated::SnapshotRecord};
+use protocol::recovery_token::RecoveryToken;
 
 use super::{RecoverArgs, answers::Answers, secret::TakeoverSecret};
 use crate::service::manager;
@@ -191,7 +188,7 @@ pub async fn prepare_for_setup(args: &mut RecoverArgs, data: &Path, secret: &Tak
         }
         args.answers.save(env);
         args.to.clone_from(&args.answers.folder);
-        args.moment = args.answers.moment();
+        args.moment = args.answers.resolve_moment(args.at)?;
     }
     real.close().await;
     Ok(!is_finished)
@@ -234,32 +231,4 @@ fn ask_folder(is_new: bool, default: &str) -> Result<PathBuf, CliError> {
 
 fn is_in_use(folder: &Path) -> bool {
     folder.is_file() || folder.read_dir().is_ok_and(|mut entries| entries.next().is_some())
-}
-
-/// Proposes the last good state if it is not the newest one. Returns the moment that is chosen, if one is.
-pub async fn propose_last_good(
-    snapshots: &[SnapshotRecord],
-    args: &RecoverArgs,
-    output: CommandOutput,
-) -> Result<Option<Moment>, CliError> {
-    if !has_earlier_good_state(snapshots) {
-        return Ok(None);
-    }
-    let newest = Moment::Now.newest_of_each_series(snapshots);
-    let before_loss =
-        Moment::LastGood.newest_of_each_series(snapshots).into_iter().rfind(|good| !newest.contains(good));
-    let since = before_loss.map(|good| format!(" after {}", human::time(good.taken_at()))).unwrap_or_default();
-    let finding = format!(
-        "Files were lost or replaced{since}, as happens with ransomware. The last good state has them, and lacks the \
-         later changes of the jobs concerned."
-    );
-    let question = format!("{finding} Restore the last good state instead of the newest one?");
-    if !args.is_guided {
-        return Ok((!args.yes && args.may_ask && input::ask_until_yes_no(&question)).then_some(Moment::LastGood));
-    }
-    if !args.may_ask {
-        output.note(&format!("{finding} It is restored instead of the newest one."));
-    }
-    let is_last_good = !args.may_ask || input::confirm_or_stop(&question).await?;
-    Ok(Some(if is_last_good { Moment::LastGood } else { Moment::Now }))
 }

@@ -87,14 +87,14 @@ async fn store(client: &Client, recovery: &UnfinishedRecovery) {
 }
 
 /// Ends the recovery if everything is restored, and otherwise says how to end it.
-pub async fn conclude(client: &Client, exit: CommandExit, output: CommandOutput) {
+pub async fn conclude(client: &Client, recovery: StoredRecovery, exit: CommandExit, output: CommandOutput) {
     let abandon = Cure::AbandonRecovery;
     if exit != CommandExit::Success {
         output.note(&format!(
             "The recovery is unfinished. Correct the cause and repeat this command, or run {abandon} to do without the \
              remaining files."
         ));
-    } else if let Err(failure) = client.end_unfinished_recovery().await {
+    } else if let Err(failure) = client.finish_recovery(recovery.0).await {
         output.note(&format!(
             "Warning: the end of the recovery cannot be recorded: {failure}. If its health issue stays, run {abandon}."
         ));

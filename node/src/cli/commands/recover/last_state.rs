@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use actors_client::{Client, SnapshotReader as _, SpaceCheck, UnfinishedRecovery};
+use actors_client::{
+    Client, SpaceCheck, UnfinishedRecovery,
+    snapshots::{examined_snapshots, loss_since_last_good},
+};
 use env::Env;
 use node_host::{human, text::safe_path};
 use node_session::{
@@ -10,7 +13,7 @@ use node_session::{
     error::{CliError, CommandExit},
     lookup::choose,
     restore::{other_jobs::RestoredPart, target},
-    selection::{CautionReporter, require_job},
+    selection::{CautionReporter, moment::choose_after_alarm, require_job},
     terminal::{input, output::CommandOutput},
 };
 use protocol::{
@@ -25,10 +28,10 @@ use super::{
     cautions,
     destination::RecoveryDestination,
     files::{self, RecoveryRestore},
-    finish_takeover, guided,
+    finish_takeover,
     in_place::{Offer, unplaced, users_folders},
     job::{self, StoredRecovery},
-    losses, new_system, overwrite_phrase,
+    new_system, overwrite_phrase,
     plan::{self, RecoveryPlan},
     resume::RecoveryProgress,
     takeover::TakeoverOutcome,
@@ -123,7 +126,7 @@ pub async fn restore(
             Answers::forget(env);
         }
     }
-    job::conclude(client, exit, output).await;
+    job::conclude(client, stored_recovery, exit, output).await;
     if exit == CommandExit::Success && !plan.jobs_left_out.is_empty() {
         let jobs = restored_before.into_iter().chain(plan.state.layers.iter().map(plan::job_name));
         RecoveryProgress::save_restored(env, &destination, jobs).await;
@@ -142,7 +145,11 @@ pub async fn restore(
     } else {
         output.result(RecoverReport::Restored { keys, first_seconds, seconds: seconds(), planned, restored }, || text);
     }
-    Ok(Some(exit))
+    Ok(Some(if exit == CommandExit::Success && reporter.is_last_good_in_doubt() {
+        CommandExit::FileErrors
+    } else {
+        exit
+    }))
 }
 
 /// Chooses the snapshots and the destination, with the user's answers. Returns `None` if the user has only previewed.
@@ -157,13 +164,17 @@ async fn decide(
     for job in &args.with_jobs {
         require_job(client, Some(job)).await?;
     }
-    let all = client.snapshots().await?;
+    let all = examined_snapshots(client).await?;
     let has_written = unfinished.as_ref().is_some_and(|recovery| !recovery.used.is_empty());
     let mut moment = args.moment;
-    if moment.is_none() && !has_written {
-        moment = guided::propose_last_good(&all, args, output).await?;
+    if moment.is_none()
+        && !has_written
+        && let Some(loss) = loss_since_last_good(client, &all).await
+    {
+        // A guided run sets `yes` for its other questions.
+        moment = Some(choose_after_alarm(&loss, args.may_ask && (args.is_guided || !args.yes)).await?);
     }
-    reporter.set_moment(&all, moment.unwrap_or_default());
+    reporter.set_moment(client, &all, moment.unwrap_or_default()).await;
     // The record of a recovery that has written is limited to its moment already, and holds may have changed since.
     let new_moment = moment.filter(|_| !(args.is_guided && has_written && moment == args.answers.moment()));
     let stored_recovery = StoredRecovery::new(client, &all, unfinished, new_moment, env.clock.now())?;
@@ -176,7 +187,7 @@ async fn decide(
 
     let mut plan = Box::pin(RecoveryPlan::of(client, &stored_recovery.0, moment, args)).await?;
     new_system::require_whole_system(args, &plan.state.layers)?;
-    let larger_snapshots = losses::show_cautions(client, &plan.state.layers, reporter).await?;
+    let larger_snapshots = cautions::show_for_layers(client, &all, &plan.state.layers, reporter).await?;
     for caution in plan.notes.iter().chain(&plan.unreadable) {
         reporter.show_worded(caution.clone());
     }

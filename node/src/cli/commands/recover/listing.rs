@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actors_client::{
-    ClientRecovery, KitReader, SnapshotReader as _, snapshots,
+    ClientRecovery, KitReader, snapshots,
     snapshots::{ListedSnapshot, SelectionScope},
 };
 use control::snapshots::{Moment, SnapshotCaution, SnapshotFilter, SnapshotRef, in_time_order, newest_of_each_job};
@@ -77,7 +77,7 @@ async fn newest_snapshots(
     reader: &mut KitReader,
     moment: Moment,
 ) -> Result<(Vec<ListedSnapshot>, Vec<SnapshotCaution>), RepoError> {
-    let all = reader.snapshots().await?;
+    let all = snapshots::examined_snapshots(reader).await?;
     let all: Vec<SnapshotRecord> = moment.snapshots(&all).into_iter().cloned().collect();
     let complete = in_time_order(all.iter().filter(|snapshot| snapshot.commit.complete));
     let older_count = complete.len().saturating_sub(LISTED_MAX);

@@ -12,7 +12,6 @@ mod in_place;
 mod job;
 mod last_state;
 mod listing;
-mod losses;
 mod new_system;
 mod plan;
 mod resume;
@@ -93,11 +92,12 @@ pub async fn run(mut args: RecoverArgs, output: CommandOutput) -> Result<Command
 pub async fn bring_back(
     data: DataArgs,
     keys: Option<(RecoveryToken, RingOpener)>,
+    at: Option<TypedMoment>,
     yes: bool,
     output: CommandOutput,
 ) -> Result<CommandExit, CliError> {
     let path = data.path()?;
-    let mut args = RecoverArgs::for_setup(data, !yes && input::can_ask(output));
+    let mut args = RecoverArgs::for_setup(data, at, !yes && input::can_ask(output));
     let secret = keys.map_or(TakeoverSecret::OwnKeys, |(token, opener)| TakeoverSecret::Token(token, Some(opener)));
     let mut recovered = Ok(Some(CommandExit::Success));
     if Box::pin(guided::prepare_for_setup(&mut args, &path, &secret)).await? {

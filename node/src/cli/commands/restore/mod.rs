@@ -42,9 +42,11 @@ use self::{
 /// An id means one snapshot, and so does `latest` alone, which is that of the job `main`. With --job, --tag, --source
 /// or --delete, only one snapshot is read too. If other jobs hold more, a warning gives the command for it.
 ///
-/// If an earlier snapshot has much data that this one lacks, a warning names that snapshot. The exit code is 3 if
-/// `latest` had to pass over a snapshot that cannot be read, if another job's part of PATH was not restored, or if
-/// files of other accounts were left out.
+/// If an alarm says that the newest files were encrypted or lost, a terminal asks which ones you want. A script gets the
+/// exit code 1 unless it gives an id, `--at last-good`, `--at now` or a time.
+///
+/// The exit code is 3 if `latest` had to pass over a snapshot that cannot be read, if another job's part of PATH was
+/// not restored, or if files of other accounts were left out.
 ///
 /// DEST takes the owner and permissions of the restored directory if it was empty, or if its own path ends with PATH,
 /// as /mnt/home/ann does for /home/ann. DEST may contain other files, and may be a symbolic link to a directory.
@@ -206,7 +208,7 @@ async fn restore_device(
     device: &Path,
     output: CommandOutput,
 ) -> Result<CommandExit, CliError> {
-    let snapshot = session.resolve(&args.source, &[]).await?;
+    let snapshot = session.resolve_to_restore(&args.source).await?;
     announce(session, &snapshot, output).await?;
     let trusts_directories = args.trust_directories;
     let request = DeviceRequest { image, device, is_dry_run: args.dry_run, is_confirmed: args.yes, trusts_directories };

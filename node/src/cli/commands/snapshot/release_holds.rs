@@ -1,7 +1,5 @@
 //! `snapshot release-holds`, which is `snapshot retention` without the holds.
 
-use std::collections::BTreeMap;
-
 use control::snapshots::JobNames;
 use node_admin::client::holds::{self, HoldReleasePreview, RELEASE_CONSEQUENCE};
 use node_session::{advice::AdvisedCommand, command, error::CliError, session::OperatorSession, terminal::json_help};
@@ -11,7 +9,7 @@ use super::{retention::SnapshotRetentionReport, review::SnapshotOwnerArgs};
 
 /// Let retention expire the snapshots that are held.
 ///
-/// A hold keeps a snapshot after the backups have lost data or a disk, which can mean ransomware. Release it if the change
+/// A hold keeps snapshots after the backups have lost data or a disk, which can mean ransomware. Release it if the change
 /// was intended. Without --yes, this only shows what would expire.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<SnapshotRetentionReport>("\
@@ -40,28 +38,21 @@ fn release_command(client: ClientId, snapshot: Option<&str>) -> AdvisedCommand {
     }
 }
 
-/// One line for each series with snapshots that are held or kept as a precaution, which says how to release them.
+/// The lines that say how to release the snapshots that are held or kept as a precaution.
 pub fn hints(review: &SnapshotReview, client: ClientId) -> String {
-    let mut by_series = BTreeMap::new();
-    for snapshot in review.snapshots.items.iter().filter(|snapshot| holds::is_releasable(snapshot)) {
-        let named = by_series.entry(snapshot.record.commit.series).or_insert(snapshot);
-        if !holds::is_held(named) {
-            *named = snapshot;
-        }
-    }
-
+    let snapshots = &review.snapshots.items;
     let mut text = String::new();
-    for snapshot in by_series.into_values() {
+    for snapshot in snapshots.iter().filter(|snapshot| holds::is_before_loss(snapshot)) {
         let id = snapshot.record.id.short();
         let command = release_command(client, Some(&id)).line();
-        text += &if holds::is_held(snapshot) {
-            format!("\nSnapshot {id} is held. If the later backups are meant to lack its data, run: {command}")
-        } else {
-            format!(
-                "\nThe snapshot before a large exclusion or change stays for a time, as a precaution. To let it \
-                 expire sooner, run: {command}"
-            )
-        };
+        text += &format!("\nSnapshot {id} is held. If the later backups are meant to lack its data, run: {command}");
+    }
+    if !snapshots.iter().any(holds::is_held) && snapshots.iter().any(holds::is_releasable) {
+        text += &format!(
+            "\nThe snapshots before a large exclusion or change stay for a time, as a precaution. To let them expire \
+             sooner, run: {}",
+            release_command(client, None).line()
+        );
     }
     text
 }
@@ -78,7 +69,12 @@ pub async fn review(
     let warning = warning.map(|warning| format!("Warning: {warning}\n")).unwrap_or_default();
     let closing = match release {
         None if snapshot.is_some() => {
-            format!("{warning}No snapshot of that series is held. This command changed nothing.")
+            format!("{warning}No hold can be released in that series. This command changed nothing.")
+        }
+        None if review.snapshots.items.iter().any(holds::is_held) => {
+            format!(
+                "{warning}The hold of a lockout lasts until a replacement has backed up. This command changed nothing."
+            )
         }
         None => format!("{warning}No snapshot is held. This command changed nothing."),
         Some(release) if is_confirmed => release.apply(session, names).await?,

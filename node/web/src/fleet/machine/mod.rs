@@ -24,7 +24,7 @@ use axum::{
 use control::{
     health::verdict::HealthGrade,
     policy::PolicyLayers,
-    snapshots::{JobNames, has_named_job},
+    snapshots::{JobNames, has_earlier_good_state, has_named_job},
 };
 use node_admin::{
     client::summary,
@@ -377,10 +377,10 @@ pub(super) async fn show(
             .map(|passed| (RelativeTime::new(passed.at, now), check::scope_text(passed)))
             .collect(),
         pause_dates: pause_dates(now),
-        may_be_attacked: !client.revoked && snapshots.iter().any(SnapshotRecord::is_held_for_loss),
+        may_be_attacked: !client.revoked && has_earlier_good_state(&snapshots),
         held: snapshots
             .iter()
-            .filter(|snapshot| snapshot.is_held())
+            .filter(|snapshot| snapshot.is_before_loss())
             .take(HELD_SNAPSHOTS_MAX)
             .map(snapshot_row)
             .collect(),

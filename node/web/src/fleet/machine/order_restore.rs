@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use control::{
-    orders::check_restore_path,
+    orders::{ORDERED_MOMENTS, check_restore_path},
     snapshots::{Moment, has_earlier_good_state},
 };
 use node_admin::order::parse_restore_source;
@@ -68,6 +68,8 @@ struct OrderRestorePage {
 pub(crate) struct OrderRestoreForm {
     /// The snapshot's full id, or nothing for the latest.
     snapshot: String,
+    /// The answer to the question after an alarm: one of `ORDERED_MOMENTS`.
+    at: String,
     /// The path as it was typed.
     path: String,
     /// The path as the Restore pages encode it, if the order comes from there.
@@ -127,8 +129,7 @@ impl OrderRestorePage {
         if is_after_loss {
             command = command.option("--at", "last-good");
         }
-        // An order cannot name the last good state, and `latest` would restore the damaged files.
-        let obstacle = obstacle(&health).or(is_after_loss.then_some("choose a held snapshot on the machine's page."));
+        let obstacle = obstacle(&health);
         Ok(Self {
             is_after_loss,
             has_hold,
@@ -149,15 +150,21 @@ impl OrderRestorePage {
     }
 
     async fn give_order(&self, fleet: &FleetState) -> Result<Response, PageError> {
-        let source = self.form.source()?;
+        let mut source = self.form.source()?;
+        let moment = ORDERED_MOMENTS.into_iter().find(|(word, _)| *word == self.form.at && self.is_after_loss);
+        let address = format!("{}:{}", source.snapshot, safe_path(StoredPath::new(OsStr::from_bytes(&source.path.0))));
+        let mut command = self.page.operator_command("order restore").arg(&self.machine.command_arg).arg(address);
+        if let Some((word, _)) = moment {
+            source.snapshot = word.into();
+            command = command.option("--at", word);
+        } else if self.is_after_loss {
+            return Err(PageError::invalid("nothing was ordered: choose the last good files or the newest ones"));
+        }
         fleet.session.operator.order_restore(self.machine.id, &source, ONE_DAY).await?;
         let mut text = format!("Ordered {} to restore. Recent orders shows where the files are.", self.machine.name);
         if !self.form.browsed.is_empty() {
             text += &format!(" Unless you have set another, its restore_dir is {DEFAULT_RESTORE_DIR}.");
         }
-        let path = StoredPath::new(OsStr::from_bytes(&source.path.0));
-        let address = format!("{}:{}", source.snapshot, safe_path(path));
-        let command = self.page.operator_command("order restore").arg(&self.machine.command_arg).arg(address);
         Ok(self.page.redirect_with_result(&self.machine.path(""), text, command))
     }
 }

@@ -158,10 +158,10 @@ fn release_confirms_only_the_losses_of_its_client_and_series_up_to_its_lease() {
     site.records.insert(record(ADMIN, 1, Payload::ReleasedHolds(released)));
 
     let flags = HoldFlags::of(&site.records, &site.ledger, &client(0));
-    let listed = snapshots.map(|snapshot| flags.add_flags(snapshot));
+    let listed = snapshots.map(|snapshot| flags.add_flags(snapshot.clone(), &snapshot));
     assert_eq!(listed.each_ref().map(SnapshotRecord::is_held), [true, false, false, true, false]);
     assert_eq!(listed.each_ref().map(SnapshotRecord::is_loss_confirmed), [false, false, true, true, false]);
-    assert!(!flags.add_flags(foreign).is_loss_confirmed());
+    assert!(!flags.add_flags(foreign.clone(), &foreign).is_loss_confirmed());
 }
 
 #[test]

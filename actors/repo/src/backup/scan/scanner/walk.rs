@@ -223,6 +223,9 @@ impl SourceScanner {
         metadata: &Metadata,
     ) -> Option<String> {
         if let Some(reason) = self.rules.exclusion_as_tool_data(current_dir, path, metadata) {
+            if metadata.kind != Kind::Directory {
+                return Some(reason);
+            }
             if self.revisits.is_first_round() {
                 self.coverage.record_default_exclusion(current_dir, path, &self.report, &self.end_part);
             }

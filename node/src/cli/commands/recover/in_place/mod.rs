@@ -38,14 +38,13 @@ use protocol::{
     path::{Path, PathBuf},
     time::UnixMillis,
 };
-use repo::{PathRegion, RepoErrorKind, RestoreOptions};
+use repo::{PathRegion, RepoErrorKind, RestoreOptions, SET_ASIDE_SUFFIX};
 
 pub use self::folders::users_folders;
 use self::survey::Survey;
 use super::{RecoverArgs, plan::paths_text, resume::RecoveryProgress};
 
 /// The ending of a file that has made way for the backup's version.
-const SET_ASIDE_SUFFIX: &str = ".before-recovery";
 
 /// The paths that are restored to where they were.
 #[derive(Debug, PartialEq, Eq)]
@@ -285,7 +284,10 @@ impl Placement {
             }
         }
         if renamed > 0 {
-            output.note(&format!("Renamed {} to NAME{SET_ASIDE_SUFFIX}.", human::counted(renamed, "file")));
+            output.note(&format!(
+                "Renamed {} to NAME{SET_ASIDE_SUFFIX}. Backups leave those out.",
+                human::counted(renamed, "file")
+            ));
         }
         Ok(())
     }
@@ -303,7 +305,14 @@ fn open_parent(files: &dyn Files, start: &Path, path: &Path) -> io::Result<Arc<d
 fn rename_aside(files: &dyn Files, start: &Path, path: &Path) -> io::Result<()> {
     let directory = open_parent(files, start, path)?;
     let name = Name::last_of(path)?;
-    let mut new_name = name.as_os().to_os_string();
-    new_name.push(SET_ASIDE_SUFFIX);
-    directory.rename_new(name, Name::new(&new_name)?)
+    // An earlier recovery may have set the same file aside.
+    for number in 1_u32.. {
+        let mut new_name = name.as_os().to_os_string();
+        new_name.push(if number == 1 { SET_ASIDE_SUFFIX.to_owned() } else { format!(".{number}{SET_ASIDE_SUFFIX}") });
+        match directory.rename_new(name, Name::new(&new_name)?) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            renamed => return renamed,
+        }
+    }
+    Err(io::ErrorKind::AlreadyExists.into())
 }

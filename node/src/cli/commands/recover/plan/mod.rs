@@ -7,9 +7,9 @@ mod tests;
 use std::collections::BTreeSet;
 
 use actors_client::{
-    Client, SnapshotReader as _, UnfinishedRecovery,
+    Client, UnfinishedRecovery,
     policy::is_device_name,
-    snapshots::{MachineState, StateLayer, StateSearch, job_of, jobs_without_snapshot},
+    snapshots::{MachineState, StateLayer, StateSearch, examined_snapshots, job_of, jobs_without_snapshot},
 };
 use control::{
     advice::Cure,
@@ -71,7 +71,7 @@ impl RecoveryPlan {
         args: &RecoverArgs,
     ) -> Result<Self, CliError> {
         let mut plan = Self::default();
-        let all = client.snapshots().await?;
+        let all = examined_snapshots(client).await?;
         let mut newest_first = complete_snapshots(client, &all, Moment::Now)?;
         let count = newest_first.len();
         plan.limit_to(recovery, &mut newest_first)?;
@@ -80,14 +80,13 @@ impl RecoveryPlan {
         }
 
         let requested_jobs = args.with_jobs.iter().filter_map(JobName::id).collect();
-        let search = StateSearch { newest_first: &newest_first, is_first_chosen: false, requested_jobs, folders: None };
+        let search = StateSearch { newest_first: &newest_first, requested_jobs, folders: None };
         plan.state = search_state(client, search).await?;
         if args.is_guided && plan.state.layers.is_empty() && !plan.state.left_out.is_empty() {
             confirm_left_out(&plan.state, args.may_ask).await?;
             let left_out = plan.state.left_out.iter();
             let requested_jobs = left_out.filter_map(|(layer, _)| layer.record.commit.series.job()).collect();
-            let search =
-                StateSearch { newest_first: &newest_first, is_first_chosen: false, requested_jobs, folders: None };
+            let search = StateSearch { newest_first: &newest_first, requested_jobs, folders: None };
             plan.state = search_state(client, search).await?;
         }
         plan.note_unreadable();

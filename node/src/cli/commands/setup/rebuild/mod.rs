@@ -27,6 +27,7 @@ use node_session::{
     home::OperatorHome,
     lookup::choose,
     remote::RemoteAddress,
+    selection::moment::TypedMoment,
     session::{OperatorSession, operator_env},
     storage::{location, probe, storages},
     systemd::STORAGE_CONFIG,
@@ -64,6 +65,10 @@ pub struct RebuildArgs {
     /// The machine that the lost server was, if the cluster does not remember it.
     #[arg(long, value_name = "NAME", requires = "kit_file")]
     client: Option<String>,
+    /// Bring back the server's own folders as they were at this time. After an alarm, a script has to give `last-good`,
+    /// or `now` for the newest files.
+    #[arg(long, value_name = "TIME", value_parser = TypedMoment::parse, conflicts_with_all = FOR_FIRST_SERVER)]
+    at: Option<TypedMoment>,
     /// Leave out another storage or location that is lost, as for `cluster rebuild`. Can be repeated.
     #[arg(long, value_name = "NAME", conflicts_with = "join")]
     without: Vec<String>,

@@ -281,7 +281,8 @@ pub async fn bring_back(
         _ => None,
     };
     let data_args = DataArgs { data_dir: Some(data.clone()) };
-    let exit = Box::pin(recover::bring_back(data_args, takeover, !is_asked(args, output), output)).await?;
+    let exit =
+        Box::pin(recover::bring_back(data_args, takeover, args.rebuild.at, !is_asked(args, output), output)).await?;
     if exit != CommandExit::Success {
         return Ok(exit);
     }

@@ -17,10 +17,9 @@ use serde::Serialize;
 
 /// The snapshots and paths that the text lists. The rest are counted.
 const LISTED_MAX: usize = 20;
-const REFUSALS: [RewriteRefusal; 6] = [
+const REFUSALS: [RewriteRefusal; 5] = [
     RewriteRefusal::Damaged,
     RewriteRefusal::Shared,
-    RewriteRefusal::Held,
     RewriteRefusal::Unfinished,
     RewriteRefusal::PinnedPart,
     RewriteRefusal::Elsewhere,
@@ -288,15 +287,6 @@ impl RewriteResult {
                         share_end = command!("nuthatch share end").as_written()
                     ),
                 ),
-                RewriteRefusal::Held => (
-                    "while a hold applies, which deleting a large file can cause",
-                    format!(
-                        "If the later backups are right, an admin can run: {}",
-                        command!("nuthatch snapshot release-holds {} --snapshot {}", client, first.id.short())
-                            .as_written()
-                            .line()
-                    ),
-                ),
                 RewriteRefusal::Unfinished => {
                     ("as part of an unfinished backup", format!("Complete that backup, or have an admin run: {forget}"))
                 }
@@ -426,7 +416,6 @@ fn state_name(state: &RewriteState) -> &'static str {
         RewriteState::Mismatched(_) => "mismatched",
         RewriteState::Refused(RewriteRefusal::Damaged) => "damaged",
         RewriteState::Refused(RewriteRefusal::Shared) => "shared",
-        RewriteState::Refused(RewriteRefusal::Held) => "held",
         RewriteState::Refused(RewriteRefusal::Unfinished) => "unfinished",
         RewriteState::Refused(RewriteRefusal::PinnedPart) => "pinned_part",
         RewriteState::Refused(RewriteRefusal::Elsewhere) => "elsewhere",

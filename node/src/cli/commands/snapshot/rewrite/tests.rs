@@ -27,7 +27,7 @@ fn only_replaced_and_dispensable_originals_of_the_newest_identity_and_storage_ar
         replaced_by(103),
         RewriteState::Dispensable,
         RewriteState::Pending,
-        RewriteState::Refused(RewriteRefusal::Held),
+        RewriteState::Refused(RewriteRefusal::Shared),
         replaced_by(107),
         RewriteState::Dispensable,
     ]);
