@@ -30,6 +30,7 @@ spec:
       containers:
         - name: nuthatch
           image: registry.example.org/nuthatch:VERSION
+          # After an alarm, this fails until you add `--at, last-good` or `--at, now`.
           args: [restore, "latest:/data", /data]
           env:
             - { name: NUTHATCH_KEYS_FILE, value: /keys/client }

@@ -238,6 +238,7 @@ pub(super) async fn run_page(
         next.run(request).await
     } else {
         // A handler is dropped with its connection, which a proxy may cut. A change must not stop halfway.
+        #[allow(clippy::disallowed_methods, reason = "the task must outlive this future, so no group may own it")]
         let change = tokio::spawn(next.run(request));
         change.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
     };

@@ -6,7 +6,8 @@
 //!
 //! Small chunks count as the whole chunks that they replace, so that a database does not outnumber the documents beside
 //! it. By number, they are lost only as far as no others have taken their place. That tells a database that was
-//! encrypted from one that changes everywhere each day.
+//! encrypted from one that changes everywhere each day. A client splits a chunk only after an edit, so whole chunks
+//! that have given way to small ones are not lost either.
 
 use std::collections::BTreeMap;
 
@@ -89,9 +90,9 @@ pub struct TreeComparison {
     pub size: TreeSize,
     /// The file data of the base that it lacks.
     pub lost: TreeSize,
-    /// The further chunks that it lacks if no small chunks can take the place of others. A hold must not end because
+    /// The further data that it lacks if small chunks cannot take the place of others. A hold must not end because
     /// another database has appeared.
-    pub edited_chunks: u64,
+    pub edited: TreeSize,
     /// The tree nodes of the base that it lacks.
     pub lost_nodes: TreeSize,
     /// The file chunks of the base whose ids it lacks. Moved data can count too.
@@ -214,6 +215,8 @@ struct ComparisonTotals {
     small_balance: ChunkBalance,
     /// The whole chunks for which the tree's small ones count, minus those of the base.
     split_growth: i64,
+    /// The bytes of the tree's small chunks, minus those of the base.
+    split_bytes_growth: i64,
     /// The small chunks in the lists that only the base has, and the whole chunks for which they count.
     replaced_small_chunks: (u64, u64),
     lost_nodes: TreeSize,
@@ -258,6 +261,7 @@ impl ComparisonTotals {
         }
         for (id, references) in std::mem::take(&mut self.small_chunks.0) {
             add_references(&mut self.size, references, 0, lengths[&id]);
+            self.split_bytes_growth += i64::from(references) * i64::from(lengths[&id]);
             self.small_balance.add(&id, lengths[&id], references);
         }
         Ok(true)
@@ -288,6 +292,7 @@ pub async fn compare_trees(
         balance: ChunkBalance::new(identity, BALANCE_MAX),
         small_balance: ChunkBalance::new(identity, BALANCE_MAX / 4),
         split_growth: 0,
+        split_bytes_growth: 0,
         replaced_small_chunks: (0, 0),
         lost_nodes: TreeSize::default(),
         lost_ids: 0,
@@ -349,16 +354,19 @@ pub async fn compare_trees(
     let split_lost = TreeSize { chunks: split_growth.min(0).unsigned_abs(), ..small_balance.lost() };
     let (small_count, whole_count) = totals.replaced_small_chunks;
     let changed_chunks = small_balance.lost().chunks.saturating_mul(whole_count) / small_count.max(1);
-    let lost = balance.lost().plus(split_lost);
+    let growth =
+        TreeSize { chunks: split_growth.max(0).unsigned_abs(), bytes: totals.split_bytes_growth.max(0).unsigned_abs() };
+    let newly_split = balance.lost().at_most(growth);
+    let lost = balance.lost().minus(newly_split).plus(split_lost);
     let wiped: u64 = replaced.iter().filter(|node| balance.is_wiped(node)).map(|node| node.chunks).sum();
     Ok(Some(TreeComparison {
         size: TreeSize { chunks: size.chunks.saturating_add_signed(split_growth), ..size },
         lost,
-        edited_chunks: changed_chunks.saturating_sub(split_lost.chunks),
+        edited: newly_split.plus(TreeSize { chunks: changed_chunks.saturating_sub(split_lost.chunks), bytes: 0 }),
         lost_nodes,
         lost_ids: lost_ids.saturating_add(split_lost.chunks),
         wiped: wiped.saturating_add(split_lost.chunks).min(lost.chunks),
-        gained: balance.gained().saturating_add(split_growth.max(0).unsigned_abs()),
+        gained: balance.gained().saturating_add(growth.chunks),
     }))
 }
 

@@ -322,10 +322,11 @@ async fn measure_tree(
         }
         let Some(base) = trees.tree(sequence).await? else { continue };
         match compare_with_base(trees, roots, &base, TreeSize::default(), identity(sequence)).await {
-            Ok(compared) => losses.extend(compared.map(|compared| {
-                let edited = TreeSize { chunks: compared.edited_chunks, bytes: 0 };
-                Loss { base: sequence, size: compared.lost.plus(edited) }
-            })),
+            Ok(compared) => {
+                losses.extend(
+                    compared.map(|compared| Loss { base: sequence, size: compared.lost.plus(compared.edited) }),
+                );
+            }
             // The two differ in too many nodes, which must not leave the snapshot unmeasured.
             Err(failure) if failure.code == Code::Invalid => {}
             Err(failure) => return Err(failure),

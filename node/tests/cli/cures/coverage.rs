@@ -31,9 +31,11 @@ fn test_of_issue(kind: &IssueKind) -> Test {
         IssueKind::Failing | IssueKind::FileErrors | IssueKind::Empty => {
             Followed(machines::advice_cures_failing_incomplete_and_empty_backups)
         }
-        IssueKind::NoKit | IssueKind::Held | IssueKind::MostlyExcluded | IssueKind::Quota => {
-            Followed(machines::advice_cures_a_missing_kit_a_hold_and_a_reached_quota)
-        }
+        IssueKind::NoKit
+        | IssueKind::Held
+        | IssueKind::MostlyExcluded
+        | IssueKind::UnfinishedLockout
+        | IssueKind::Quota => Followed(machines::advice_cures_a_missing_kit_a_hold_and_a_reached_quota),
         IssueKind::Recovering => Followed(machines::unfinished_recovery_ends_when_it_is_repeated_or_abandoned),
         IssueKind::DiskWaiting => Followed(crate::backup::default_sources::new_disks_are_backed_up_or_wait),
         IssueKind::LeftEscrow => Followed(machines::advice_brings_a_machine_back_into_escrow),
@@ -110,6 +112,7 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
         Cure::SetPolicy(..)
         | Cure::ListSnapshots(..)
         | Cure::ReleaseHolds(..)
+        | Cure::ReleaseAllHolds(..)
         | Cure::Forget(..)
         | Cure::Restore(..)
         | Cure::RestoreLastGood
@@ -174,6 +177,7 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
         | Cure::ScheduleStatus
         | Cure::Recover
         | Cure::RecoverWithNewKit
+        | Cure::RecoverLastGood
         | Cure::LockOut(..)
         | Cure::RevokeClient(..) => {
             StepsOnly(fleet::the_commands_that_show_a_cause_or_replace_a_machine_run_as_advised)

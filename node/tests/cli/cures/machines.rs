@@ -90,6 +90,7 @@ pub fn advice_cures_a_missing_kit_a_hold_and_a_reached_quota() {
     let fleet = cluster();
     no_kit(&fleet);
     held_after_an_intended_deletion(&fleet);
+    lockout_that_was_cut(&fleet);
     policy_that_excludes_nearly_everything(&fleet);
     quota_that_is_too_low(&fleet);
 }
@@ -152,12 +153,32 @@ fn held_after_an_intended_deletion(fleet: &Fleet) {
     fleet.client("tidy", &["backup"]).well();
     let held = Issue::of_machine(fleet, "tidy", "held");
 
-    let advice = held.advice("have shrunk");
+    let advice = held.advice("have lost much");
     advice.command("restore").on("tidy").filling("restored", &fleet.file("back")).run();
     assert!(restored_path(&fleet.path("tidy-files/videos"), &fleet.path("back")).is_dir());
     let preview = advice.command("snapshot release-holds").run();
     preview.says("changed nothing").command("snapshot release-holds").run();
     held.assert_clears();
+}
+
+fn lockout_that_was_cut(fleet: &Fleet) {
+    enroll(fleet, "lost", &[]);
+    crate::support::waits::with_session(&fleet.path("home"), async |session| {
+        let client = node_session::lookup::clients::find(session, "lost").await.unwrap().enrollment.client;
+        let first_step = protocol::record::Lockout {
+            certificate: 1,
+            through: None,
+            good_until: None,
+            generation: 0,
+            refuses_kit: false,
+        };
+        session.operator.lock_out(client, first_step, "").await.unwrap();
+    });
+    let unfinished = Issue::of_machine(fleet, "lost", "unfinished_lockout");
+
+    let advice = unfinished.advice("lockout is unfinished");
+    advice.command("client revoke").filling("--compromised", "--compromised --yes").run();
+    unfinished.assert_clears();
 }
 
 fn policy_that_excludes_nearly_everything(fleet: &Fleet) {

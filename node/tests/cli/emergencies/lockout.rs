@@ -3,14 +3,19 @@
 use std::fs::File;
 
 use node_session::lookup::clients;
+use protocol::time::UnixMillis;
 use serde_json::{Value, json};
 
 use crate::{
-    emergencies::{recovery_kits::words, recovery_tokens::escrow},
+    emergencies::{
+        recovery_key::set_recovery_key,
+        recovery_kits::words,
+        recovery_tokens::{escrow, replace},
+    },
     support::{
         fleet::{Done, Fleet, nuthatch, put, run},
         host::split_line,
-        waits::with_session,
+        waits::{poll_slowly, with_session},
     },
 };
 
@@ -56,9 +61,8 @@ fn a_second_run_finishes_a_lockout_and_an_exposed_kit_does_not_get_the_new_secre
     for (thief, token) in [("thief", &token), ("other-thief", &unused_token)] {
         assert_eq!(fleet.enroll(thief, token).json()["code"], "denied");
     }
-    // The report alone would not show that the ledger has the pin.
-    let forget = ["snapshot", "forget", "--client", "a", snapshot.as_str().unwrap(), "--yes"];
-    fleet.operator(&forget).fails(1, "invalid", &["pinned", "unpin"]);
+    let retention = fleet.operator(&["snapshot", "retention", "a"]).well().to_string();
+    assert!(retention.contains("held: pinned by the lockout"), "{retention}");
 
     let recover = advised(&report, "recover").replace("FOLDER", &fleet.file("back"));
     assert!(recover.ends_with("--at last-good --new-kit"), "{recover}");
@@ -126,4 +130,42 @@ fn a_second_lockout_gives_the_new_secret_to_neither_exposed_kit() {
         fleet.operator(&["client", "revoke", name, "--compromised", "--yes"]).well();
     }
     assert_eq!([generation_of(&fleet, "a"), generation_of(&fleet, "b")], [0, 0]);
+}
+
+#[test]
+fn a_lockout_stops_the_kit_keeps_its_time_and_spares_the_line_of_another() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual"]);
+    let family_words = set_recovery_key(&fleet);
+    for name in ["a", "b"] {
+        fleet.enroll(name, &fleet.token(&[])).well();
+    }
+    let good = fleet.client("a", &["backup"]).well()["snapshot"].take();
+    let good_at = fleet.client("a", &["snapshot", "list"]).well()["snapshots"][0]["taken_ms"].as_u64().unwrap();
+    // The time of a lockout stands for its whole second.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    put(&fleet.path("source/backdoor"), "no detector notices this");
+    fleet.client("a", &["backup"]).well();
+    std::fs::remove_file(fleet.path("source/backdoor")).unwrap();
+    put(&fleet.path("kit"), &words(&fleet, "a"));
+
+    lock_out(&fleet, &["--at", &UnixMillis(good_at).utc(), "--yes"]).well();
+    let report = lock_out(&fleet, &["--yes"]).well();
+    assert_eq!(report["pinned"], json!([good]), "the second run has forgotten the time");
+    put(&fleet.path("token"), report["recovery_token"].as_str().unwrap());
+    fleet.operator(&["client", "revoke", "b", "--compromised", "--yes"]).well();
+
+    let by_kit = ["--kit-file", &fleet.file("kit"), "--orchestrator", &fleet.addresses[0]];
+    for command in [&["snapshot", "list"][..], &["recover", "--yes"]] {
+        fleet.client("thief", &[command, &by_kit[..]].concat()).fails(1, "denied", &["locked out"]);
+    }
+
+    let back = fleet.file("back");
+    replace(&fleet, "spare", "token", &family_words, &["--to", &back]).fails(1, "invalid", &["lockout", "--at now"]);
+    assert!(!fleet.path("back").exists());
+    replace(&fleet, "spare", "token", &family_words, &["--to", &back, "--at", "last-good"]).well();
+    fleet.assert_restored("source", "back");
+    fleet.client("spare", &["backup"]).well();
+    assert_eq!(generation_of(&fleet, "a"), generation_of(&fleet, "b"), "the first line has an outdated secret");
+    poll_slowly(|| fleet.operator(&["client", "show", "a"]).well(), |client| client["protected"] == true);
+    fleet.client("spare", &["restore", "latest", &fleet.file("again")]).well();
 }

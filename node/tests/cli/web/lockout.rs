@@ -41,7 +41,7 @@ fn one_button_locks_a_machine_out_and_its_line_brings_back_the_good_state() {
     let unlocking = service.send("POST /unlock", session, &format!("passphrase={PASSWORD}")).is(303, &[]);
     let unlocked = &with_unlocking(session, &unlocking);
 
-    service.send("GET /fleet/desk/lockout", unlocked, "").is(200, &["pin 1 good snapshot", "revoke the token"]);
+    service.send("GET /fleet/desk/lockout", unlocked, "").is(200, &["hold its 2 snapshots", "revoke the token"]);
     poll_slowly(|| service.send("GET /fleet/desk", session, ""), |page| page.body.contains("id=\"attacked\""));
     for (time, status, reason) in [("soon", 400, "write a date"), ("3d", 404, "Its oldest is from")] {
         let page = service.send(&format!("GET /fleet/desk/lockout?at={time}"), unlocked, "").is(status, &[reason]);
@@ -60,9 +60,10 @@ fn one_button_locks_a_machine_out_and_its_line_brings_back_the_good_state() {
     service.send(&format!("GET /fleet/desk/restore?snapshot={newest}"), unlocked, "").is(200, &warnings);
 
     service.send("POST /fleet/desk/lockout", unlocked, BUTTON).is(303, &[]);
-    let page = service.send("GET /fleet/desk", unlocked, "").is(200, &["Pinned 1 good snapshot", "paste this line"]);
+    let page =
+        service.send("GET /fleet/desk", unlocked, "").is(200, &["A hold keeps its 2 snapshots", "paste this line"]);
     put(&fleet.path("token"), page.between("id=\"new-token\">", "<"));
-    let page = page.is(200, &[">Locked out<", "on a clean machine, with the --at", "Replace it"]);
+    let page = page.is(200, &[">Locked out<", "on a clean machine", "Replace it"]);
     assert!(!page.body.contains("nuthatch restore"), "{page:?}");
     assert_eq!(fleet.client("desk", &["snapshot", "list"]).json()["code"], "denied");
     replace(&fleet, "spare", "token", &family_words, &["--to", &fleet.file("back"), "--at", "last-good"]).well();

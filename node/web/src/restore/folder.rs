@@ -9,7 +9,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Redirect, Response},
 };
-use control::snapshots::has_named_job;
+use control::snapshots::{Moment, has_named_job};
 use node_formats::archive::ArchiveFormat;
 use node_host::{human, text::safe_path};
 use node_session::selection::{CautionLevel, CautionWording};
@@ -71,6 +71,16 @@ struct NoSnapshotsPage {
     page: PageContext,
     frame: RestoreFrame,
     command: CommandLine,
+}
+
+/// The first page while an alarm is open. Each field is the query of one answer.
+#[derive(Template)]
+#[template(path = "restore/which_files.html")]
+struct WhichFilesPage {
+    page: PageContext,
+    frame: RestoreFrame,
+    last_good: String,
+    newest: String,
 }
 
 /// An item of the snapshot menu.
@@ -136,6 +146,16 @@ async fn show_folder(
     }
 
     let id = listed.record.id;
+    let own = listing.iter().filter(|other| other.can_be_latest()).map(|other| &other.record);
+    let last_good = Moment::LastGood.newest_of_each_series(own);
+    if address.snapshot.is_empty()
+        && listed.record.is_after_loss()
+        && let Some(good) = last_good.iter().find(|good| good.commit.series == listed.record.commit.series)
+    {
+        let [last_good, newest] = [good.id, id].map(|id| EntryAddress::new(&id, &path).query());
+        return render(&WhichFilesPage { frame: state.frame_of_all().await?, page, last_good, newest });
+    }
+
     let view = state.catalog.view(&listed.record).await?;
     let entry = match &listed.contents {
         Ok(snapshot) => view.require_entry(snapshot, &path).await,

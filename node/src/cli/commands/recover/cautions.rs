@@ -162,18 +162,6 @@ pub fn device_image(snapshot: SnapshotId, path: &Path) -> CautionWording {
     warning("device_image", text)
 }
 
-#[cfg(test)]
-#[cfg(unix)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn path_of_a_device_image_is_quoted_in_its_command() {
-        let text = device_image(SnapshotId([0; 32]), Path::new("/dev/disk/by-label/my disk")).text;
-        assert!(text.ends_with(":'/dev/disk/by-label/my disk' DEVICE"), "{text}");
-    }
-}
-
 /// Shows the cautions of the layers' snapshots, and returns the earlier ones that they name for having more data.
 pub async fn show_for_layers(
     client: &mut Client,
@@ -208,4 +196,16 @@ pub async fn show_for_layers(
         reporter.show_worded(CautionWording { kind: "unlisted_backups", level, text, alternative: None });
     }
     Ok(reporter.larger_snapshots())
+}
+
+#[cfg(test)]
+#[cfg(unix)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_of_a_device_image_is_quoted_in_its_command() {
+        let text = device_image(SnapshotId([0; 32]), Path::new("/dev/disk/by-label/my disk")).text;
+        assert!(text.ends_with(":'/dev/disk/by-label/my disk' DEVICE"), "{text}");
+    }
 }

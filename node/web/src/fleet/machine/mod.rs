@@ -141,7 +141,6 @@ struct HeldSnapshotRow {
     full_id: String,
     /// `None` if the machine has only the job `main`.
     job: Option<String>,
-    is_after_loss: bool,
     age: RelativeTime,
 }
 
@@ -357,7 +356,6 @@ pub(super) async fn show(
         id: snapshot.id.short(),
         full_id: snapshot.id.to_string(),
         job: job_names.as_ref().map(|names| names.label(snapshot)),
-        is_after_loss: snapshot.is_after_loss(),
         age: RelativeTime::new(snapshot.taken_at(), now),
     };
     render(&MachinePage {

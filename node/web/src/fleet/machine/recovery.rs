@@ -69,8 +69,10 @@ pub(crate) async fn show(
         page.require_household_unlock()?;
     }
     let custody = machine.client.custody.unwrap_or_default();
+    let is_kit_refused =
+        machine.client.is_permanently_revoked() || (machine.client.revoked && custody.escrow.is_some());
     render(&RecoveryPage {
-        offers_kit: !machine.client.is_permanently_revoked() && (custody.kit_kept || !machine.has_recovery_key()),
+        offers_kit: !is_kit_refused && (custody.kit_kept || !machine.has_recovery_key()),
         is_server,
         is_absent_server,
         facts: recovery::facts_to_check(&machine.client, &all_clients),

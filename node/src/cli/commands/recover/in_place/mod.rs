@@ -44,8 +44,6 @@ pub use self::folders::users_folders;
 use self::survey::Survey;
 use super::{RecoverArgs, plan::paths_text, resume::RecoveryProgress};
 
-/// The ending of a file that has made way for the backup's version.
-
 /// The paths that are restored to where they were.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Placement {
