@@ -21,7 +21,7 @@ const CLIENT: ClientId = ClientId([1; 16]);
 /// The complete snapshot with this sequence number. Every byte of its id is that number.
 fn snapshot(number: u8) -> SnapshotRecord {
     let lease = LeaseId { incarnation: 1, index: number.into() };
-    SnapshotRecord {
+    let mut record = SnapshotRecord {
         id: id(number),
         client: CLIENT,
         repository: RepositoryId([1; 16]),
@@ -39,7 +39,9 @@ fn snapshot(number: u8) -> SnapshotRecord {
         },
         adopted: Vec::new(),
         more: Default::default(),
-    }
+    };
+    record.more.set(SnapshotRecord::EXAMINED, &());
+    record
 }
 
 fn id(number: u8) -> SnapshotId {

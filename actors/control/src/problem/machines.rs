@@ -57,7 +57,7 @@ const DAMAGED_HOLD: &str = "The held snapshot is damaged, so its restore may lac
 /// The issue of an open alarm. All but a deletion are critical, because ransomware may be at work.
 pub fn alarm(client: &str, alarm: &AlarmDetails) -> HealthIssue {
     let loss = match alarm.kind {
-        LossKind::Deleted => "have lost much of their data",
+        LossKind::Deleted => "have lost much data",
         LossKind::Replaced => "have replaced more files than is usual, as ransomware does",
         LossKind::Encrypted => "have replaced files by ones that look encrypted, as ransomware does",
         LossKind::LockedOut => "are from a machine that was locked out, and its earlier files are not back",
@@ -109,11 +109,9 @@ pub fn missing_source(client: &str, id: &str, at: UnixMillis, is_damaged: bool) 
 
 /// The issue of a lockout whose later steps have not run.
 pub fn unfinished_lockout(client: &str) -> HealthIssue {
-    ProblemText::new(
-        "The lockout is unfinished: the machine's keys are revoked, but it still knows the domain's secret.",
-    )
-    .step(format!("Unless it is still running, repeat the lockout with {}.", Cure::LockOut(client)))
-    .into_issue(IssueKind::UnfinishedLockout)
+    ProblemText::new("The lockout is unfinished, so the machine still knows the domain's secret.")
+        .step(format!("Unless the lockout is still running, repeat {}.", Cure::LockOut(client)))
+        .into_issue(IssueKind::UnfinishedLockout)
 }
 
 /// The state of a machine whose keys are revoked. It is no health issue, because an admin has asked for it.

@@ -235,6 +235,11 @@ impl SeriesChanges {
         self.bases().filter(|base| base.is_held()).map(|base| base.sequence).collect()
     }
 
+    /// Whether this base is held only for a loss that began before it.
+    pub(super) fn is_later_slice(&self, sequence: u64) -> bool {
+        self.bases().filter(|base| base.sequence == sequence && base.is_held()).all(BaseSnapshot::is_later_slice)
+    }
+
     /// The watched snapshots of which a quarter is lost. They must outlast short retention rules, or there would be
     /// nothing to hold when more of their data is lost.
     pub fn partly_lost_bases(&self) -> BTreeSet<u64> {

@@ -135,7 +135,8 @@ pub(super) fn raising_signs(series: &[MeasuredSnapshot<'_>], changes: &SeriesCha
     for base in changes.bases_to_hold() {
         let index = series.partition_point(|snapshot| snapshot.sequence() <= base).max(1);
         let first_attacked = (index..series.len()).rev().take_while(|later| series[*later].looks_attacked).last();
-        replaced.extend(first_attacked.map(|first| (index, first)));
+        let is_own_loss = |_: &usize| !changes.is_later_slice(base) || step_at(index).has_lost_most();
+        replaced.extend(first_attacked.filter(is_own_loss).map(|first| (index, first)));
     }
     for step in Step::all_of(series).filter(|step| step.after().was_attacked) {
         let is_first = step.after().looks_attacked != step.before().looks_attacked || !step.before().was_attacked;

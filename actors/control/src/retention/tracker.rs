@@ -97,6 +97,11 @@ impl BaseSnapshot {
         matches!(self.state, BaseState::Held { .. })
     }
 
+    /// Whether it is held only because an earlier one is, with which the loss began.
+    pub fn is_later_slice(&self) -> bool {
+        matches!(self.state, BaseState::Held { first } if first != self.sequence)
+    }
+
     /// Whether it is watched, and has lost a quarter.
     pub fn has_lost_quarter(&self) -> bool {
         matches!(self.state, BaseState::Watched(watch) if !watch.is_released && watch.lost >= self.size / 4)

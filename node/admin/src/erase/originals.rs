@@ -134,6 +134,7 @@ impl RewriteOriginals {
                 steps.unreplaced.push(original);
             }
         }
+        steps.unreplaced.iter().try_for_each(|original| require_unheld(original))?;
         Ok(steps)
     }
 
@@ -270,6 +271,19 @@ fn require_replacement(original: &ReviewedSnapshot, replacement: &ReviewedSnapsh
     let rewrite = command!("nuthatch snapshot rewrite").as_written();
     Err(CliError::invalid(format!("snapshot {replacement} cannot replace {original}, because {problem}"))
         .hint(format!("Run {rewrite} on its machine again, and use the command that it prints.")))
+}
+
+/// Refuses to forget a held backup that no replacement stands in for. A rewrite does not know of a later hold.
+fn require_unheld(original: &ReviewedSnapshot) -> Result<(), CliError> {
+    if !is_held(original) || !original.record.commit.complete {
+        return Ok(());
+    }
+    let rewrite = command!("nuthatch snapshot rewrite").as_written();
+    let release = command!("nuthatch snapshot release-holds {}", original.record.client.short());
+    let id = original.record.id.short();
+    Err(CliError::invalid(format!("snapshot {id} is held and has no replacement, so no snapshot was forgotten")).hint(
+        format!("Run {rewrite} on its machine again, and use the command that it prints. To give up the snapshot, run {release} first."),
+    ))
 }
 
 /// Refuses to forget a snapshot that is being read. A rewrite does not know the shares if it was checked with a kit.

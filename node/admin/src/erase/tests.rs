@@ -98,20 +98,22 @@ fn an_original_stays_if_its_replacement_is_gone_or_is_no_rewrite() {
 }
 
 #[test]
-fn a_held_shared_or_recovering_original_stays_with_or_without_a_replacement() {
+fn a_shared_or_recovering_original_stays_and_a_held_one_needs_a_replacement() {
     for (keep_reason, reason) in [
         (KeepReason::BeforeDeletion, "is held"),
         (KeepReason::BeforeMissingSource, "is held"),
         (KeepReason::BeforeChange, "is held"),
         (KeepReason::MostlyExcluded, "is held"),
+        (KeepReason::Alarm, "is held"),
         (KeepReason::Shared, "is shared"),
         (KeepReason::Recovering, "unfinished recovery"),
     ] {
         for originals in [originals(&[1, 2], &[]), originals(&[], &[1, 2])] {
             let used = kept_for(keep_reason, snapshot(2, LISTED));
             let snapshots = vec![snapshot(1, LISTED), used, replacement(1, LISTED), replacement(2, LISTED)];
-            let refusal = remaining(&originals, snapshots).unwrap_err();
-            assert!(refusal.contains(reason), "{refusal}");
+            let refusal = remaining(&originals, snapshots).err();
+            let is_refused = reason != "is held" || originals.pairs.is_empty();
+            assert_eq!(refusal.as_ref().map(|text| text.contains(reason)), is_refused.then_some(true), "{refusal:?}");
         }
     }
 }

@@ -156,7 +156,7 @@ pub(super) fn alarm_evidence(loss: &DataLoss) -> String {
     let kind = loss.alarm.map(|alarm| alarm.kind);
     let mut text = match kind {
         None => format!("The backups after {since} lack a source, a disk or excluded files."),
-        Some(LossKind::Deleted) => format!("The backups after {since} have lost much of their data."),
+        Some(LossKind::Deleted) => format!("The backups after {since} have lost much data."),
         Some(LossKind::Replaced) => format!("The backups after {since} have replaced unusually much data."),
         Some(LossKind::Encrypted) => format!("The backups after {since} have files that look encrypted by ransomware."),
         Some(LossKind::LockedOut) => format!("An admin's lockout says that the backups after {since} are not good."),

@@ -3,8 +3,8 @@
 use std::{path::PathBuf, time::Duration};
 
 use actors_client::{
-    Client, NewShare, OwnShare, SnapshotReader as _,
-    snapshots::{SelectionScope, select},
+    Client, NewShare, OwnShare,
+    snapshots::{SelectionScope, examined_snapshots, select},
 };
 use control::{network::addresses, snapshots::SnapshotAddress};
 use node_host::{human, text::safe_path};
@@ -161,7 +161,7 @@ async fn create(args: ShareCreateArgs, output: CommandOutput) -> Result<(), CliE
     let mut cautions = CautionReporter::new(output, String::new());
     cautions.next_step = NextStep::Repeat;
     let created = async {
-        let all = session.client.snapshots().await?;
+        let all = examined_snapshots(&mut session.client).await?;
         selection::require_job(&mut session.client, filter.job.as_ref()).await?;
         clones::detect_and_warn(&session.client).await;
         let scope = SelectionScope::of(&all).with_filter(filter.clone());

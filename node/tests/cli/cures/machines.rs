@@ -177,7 +177,7 @@ fn lockout_that_was_cut(fleet: &Fleet) {
     let unfinished = Issue::of_machine(fleet, "lost", "unfinished_lockout");
 
     let advice = unfinished.advice("lockout is unfinished");
-    advice.command("client revoke").filling("--compromised", "--compromised --yes").run();
+    advice.command("client revoke").adding(&["--yes"]).run();
     unfinished.assert_clears();
 }
 

@@ -154,7 +154,7 @@ fn a_lockout_stops_the_kit_keeps_its_time_and_spares_the_line_of_another() {
     put(&fleet.path("token"), report["recovery_token"].as_str().unwrap());
     fleet.operator(&["client", "revoke", "b", "--compromised", "--yes"]).well();
 
-    let by_kit = ["--kit-file", &fleet.file("kit"), "--orchestrator", &fleet.addresses[0]];
+    let by_kit = ["--kit-file", &fleet.file("kit"), "--orchestrator", &fleet.orchestrator.said[0]];
     for command in [&["snapshot", "list"][..], &["recover", "--yes"]] {
         fleet.client("thief", &[command, &by_kit[..]].concat()).fails(1, "denied", &["locked out"]);
     }

@@ -132,7 +132,7 @@ impl Series {
     }
 
     pub fn kept(&mut self) -> Vec<u64> {
-        self.machine.retain().iter().map(|it| it.commit.sequence).collect()
+        self.machine.singled_out().iter().map(|it| it.commit.sequence).collect()
     }
 
     /// Records that attestation has found these snapshots damaged, and no others.
@@ -171,7 +171,7 @@ fn the_last_snapshot_before_a_replacement_is_held_and_named_until_it_is_released
     let issue = series.issue().unwrap();
     assert_eq!(issue.severity, Severity::Critical);
     assert!(issue.text.contains(&clean.at.utc()), "{}", issue.text);
-    assert!(issue.advice.contains(&format!("`nuthatch restore {} ", clean.id.short())), "{}", issue.advice);
+    assert!(issue.text.contains(&clean.id.short()) && issue.advice.contains("--at last-good"), "{issue:?}");
 
     series.machine.release();
     assert_eq!(series.kept(), [124]);
@@ -227,7 +227,7 @@ fn damage_after_a_restore_keeps_the_clean_snapshot_without_an_alert() {
         assert_eq!(series.kept(), [5]);
         series.damage(&[5]);
         assert_eq!(series.issue(), None, "{encrypted_files}");
-        assert!(series.kept().contains(&3), "no other intact snapshot has the files");
+        assert!(series.machine.retain().iter().any(|it| it.commit.sequence == 3), "no other intact one has the files");
         assert_eq!(series.last_good(), 3);
 
         assert_eq!(series.back_up(1), []);
@@ -242,7 +242,7 @@ fn damage_does_not_silence_a_hold_that_has_not_ended() {
     series.machine.records = super::imports::records(&["keep_last=20"]);
     series.replace(0..90).back_up(1);
     series.damage(&[3, 4]);
-    assert_eq!(series.back_up(0), [2, 3], "the intact snapshot before the damaged one is held too");
+    assert_eq!(series.back_up(0), [2], "the intact snapshot before the damaged one is the last good one");
     assert!(!series.issue().unwrap().advice.contains("is damaged"));
 
     series.damage(&[1, 2, 3, 4]);
@@ -277,7 +277,7 @@ fn forgetting_the_only_snapshot_since_a_restore_brings_no_hold_back() {
         let mut series = restored_after_attack(encrypted_files, "keep_last=1");
         series.machine.change(DispositionAction::Forget, &[5]);
         assert_eq!(series.back_up(0), []);
-        assert_eq!(series.kept(), [3, 4]);
+        assert_eq!(series.machine.retain().len(), 4);
         assert_eq!(series.last_good(), 3);
     }
 }
@@ -457,14 +457,8 @@ fn encrypting_again_neither_ends_the_hold_nor_moves_it() {
 
 #[test]
 fn an_attack_across_several_backups_holds_the_snapshot_before_its_start() {
-    let cases: [(&[usize], &[u64]); 5] = [
-        (&[45, 45], &[3]),
-        (&[63, 27], &[3]),
-        (&[30, 30, 30], &[3]),
-        (&[6; 15], &[3]),
-        // The small loss may have been intended, so the snapshot after it is held too.
-        (&[9, 81], &[3, 4]),
-    ];
+    let cases: [(&[usize], &[u64]); 5] =
+        [(&[45, 45], &[3]), (&[63, 27], &[3]), (&[30, 30, 30], &[3]), (&[6; 15], &[3]), (&[9, 81], &[3])];
     for (slices, held) in cases {
         let mut series = Series::calm();
         let mut done = 0;
@@ -480,7 +474,7 @@ fn an_attack_across_several_backups_holds_the_snapshot_before_its_start() {
 fn a_third_each_week_is_held_whether_it_is_replaced_or_deleted() {
     for is_deleted in [false, true] {
         let mut series = Series::calm();
-        for (week, held) in [vec![], vec![3, 10]].into_iter().enumerate() {
+        for (week, held) in [vec![], vec![3]].into_iter().enumerate() {
             let slice = 60 - 30 * week..90 - 30 * week;
             if is_deleted {
                 series.files.truncate(slice.start);
@@ -516,7 +510,7 @@ fn a_part_that_changes_again_and_again_does_not_add_up() {
     for _ in 0..10 {
         assert_eq!(series.replace(0..30).back_up(1), []);
     }
-    assert_eq!(series.replace(0..90).back_up(1), [3, 13]);
+    assert_eq!(series.replace(0..90).back_up(1), [13]);
 }
 
 #[test]

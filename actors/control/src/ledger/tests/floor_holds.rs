@@ -29,7 +29,12 @@ fn extent(megabytes: u64, mounted: &[u64]) -> Extent {
 /// A machine with these backups, of which those that are not pinned, held or the newest are old enough to be dropped.
 fn aged(extents: impl IntoIterator<Item = Extent>, pinned: &[u64]) -> Machine {
     let mut machine = Machine::new();
-    for extent in extents {
+    let mut extents = extents.into_iter().peekable();
+    while let Some(extent) = extents.next() {
+        if extents.peek().is_none() {
+            // An alarm that has ended keeps all snapshots for 30 days.
+            machine.wait(31);
+        }
         machine.commit((1, 1, false), Some(extent));
     }
     machine.change(DispositionAction::Pin, pinned);
@@ -63,7 +68,7 @@ fn weeks(series: &mut Series, count: usize) -> Vec<u64> {
 #[test]
 fn a_sudden_loss_stays_held_and_a_slow_one_does_not_become_sudden() {
     let mut machine = aged(sizes(&[100, 100, 10, 10, 10, 10, 10, 10]), &[2]);
-    assert_eq!(prune(&mut machine), [1, 2, 3, 4, 5, 8]);
+    assert_eq!(prune(&mut machine), [1, 2, 3, 4, 5, 6, 8]);
     assert_eq!(held(&machine), [(2, KeepReason::BeforeDeletion)].into());
 
     let mut machine = aged(sizes(&[100, 100, 85, 72, 61, 52, 44, 37]), &[2]);

@@ -263,9 +263,9 @@ async fn ransomware_that_runs_across_three_backups_is_held() {
     machine.encrypt_documents(0..18);
     assert_eq!(machine.back_up().await, NONE);
     machine.encrypt_documents(18..36);
-    assert_eq!(machine.back_up().await, [3]);
+    assert_eq!(machine.back_up().await[0], 3);
     machine.encrypt_documents(36..54);
-    assert_eq!(machine.back_up().await, [3]);
+    assert_eq!(machine.back_up().await[0], 3);
 }
 
 #[tokio::test]

@@ -9,16 +9,21 @@ pub(super) fn compressed(signature: &[u8], seed: u64, len: usize) -> Vec<u8> {
 
 impl Machine {
     /// A machine whose documents are a small part of its bytes and chunks, with three ordinary days behind it.
-    pub(super) async fn with_photos(documents: u64) -> Self {
-        let mut machine = Self::new();
+    async fn with_photos(documents: u64) -> Self {
+        let mut machine = Self::before_first_backup(documents);
+        for _ in 0..3 {
+            assert_eq!(machine.back_up().await, NONE);
+        }
+        machine
+    }
+
+    pub(super) fn before_first_backup(documents: u64) -> Self {
+        let machine = Self::new();
         for number in 0..100 {
             machine.write(&format!("photos/{number}.jpg"), compressed(b"\xff\xd8\xff", number, 30_000));
         }
         for number in 0..documents {
             machine.write_note(number, text(number, 900));
-        }
-        for _ in 0..3 {
-            assert_eq!(machine.back_up().await, NONE);
         }
         machine
     }

@@ -9,14 +9,15 @@ use protocol::{
     ids::{SeriesId, SnapshotId},
     record::{Lockout, Payload, ReleasedHolds, Revocation},
     replicated::{
-        Command, Comparison, Coverage, Extent, FileCounts, Findings, HealthIssue, IssueKind, Loss, SnapshotRecord,
-        TreeSize,
+        Applied, Command, Comparison, Coverage, Extent, FileCounts, Findings, HealthIssue, IssueKind, Loss,
+        SnapshotRecord, TreeSize,
     },
     time::UnixMillis,
 };
 
 use super::{holds::Machine, retention::run_until};
 use crate::{
+    Ledger,
     health::HealthJudge,
     retention::{AwaitedReturn, MeasuredBackup, PartialChange, SeriesChanges},
     snapshots::{HoldFlags, Moment},
@@ -39,6 +40,11 @@ struct Chunk {
 fn size_of<'a>(chunks: impl Iterator<Item = &'a Chunk>) -> TreeSize {
     let sizes = chunks.map(|chunk| TreeSize { chunks: 1, bytes: if chunk.is_encrypted { 150_000 } else { 50_000 } });
     sizes.fold(TreeSize::default(), TreeSize::plus)
+}
+
+/// Binds a command to the keys that a takeover has given the machine, if there was one.
+fn from_client(ledger: &Ledger, command: Command) -> Command {
+    ledger.with_key_certificate(&keys(7).tls, command.clone()).unwrap_or(command)
 }
 
 type Folders = BTreeMap<&'static str, Vec<Chunk>>;
@@ -141,7 +147,13 @@ impl Office {
         self.wait(HOUR);
         let Machine { ledger, records } = &mut self.machine;
         let now = ledger.cluster_time().0;
-        back_up_in(ledger, series, now + 1);
+        let Command::GrantLease { client: id, repository, attempt, after, .. } = fresh_grant(ledger, 0, 1) else {
+            unreachable!()
+        };
+        let grant = from_client(ledger, Command::GrantLease { client: id, repository, series, attempt, after });
+        let Ok(Applied::Granted(lease)) = apply(ledger, now + 1, grant) else { panic!("no lease") };
+        let commit = from_client(ledger, Command::Commit { client: id, commit: commit_of(&lease, true) });
+        apply(ledger, now + 1, commit).unwrap();
         let newest = ledger.newest_complete_backup(&client(0)).unwrap().clone();
         let SnapshotRecord { client, repository, at, .. } = newest;
         let sequence = newest.commit.sequence;

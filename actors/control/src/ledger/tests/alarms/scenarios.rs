@@ -227,7 +227,7 @@ fn a_finished_recovery_ends_an_alarm_only_after_a_takeover() {
         }
         let finished_recovery = Some((office.machine.ledger.cluster_time(), good.to_vec()));
         let report = Box::new(ClientReport { finished_recovery, ..ClientReport::default() });
-        office.machine.apply(Command::RecordRuns { client: client(0), report });
+        office.machine.apply(from_client(&office.machine.ledger, Command::RecordRuns { client: client(0), report }));
 
         // The photos stand for the files of a system that was installed anew.
         office.put_back(&good_folders).replace("photos", 100, false);

@@ -132,7 +132,9 @@ fn holds_are_turned_off_for_one_job_at_a_time_except_by_the_preview_of_a_release
         (vec![], Some("retention_holds"), vec![1, 2]),
     ] {
         let overrides = Vec::from_iter(turned_off.map(|field| (field.to_owned(), "false".to_owned())));
-        for mut site in [shrunk.clone(), unmeasured.clone()] {
+        // The alarm of one job holds the snapshots of all.
+        let of_shrunk = if expected.len() == 2 { expected.clone() } else { Vec::new() };
+        for (mut site, expected) in [(shrunk.clone(), of_shrunk), (unmeasured.clone(), expected)] {
             site.set_policy(&[&["keep_last=1", "sources@db=/dumps"][..], &settings[..]].concat());
             let expiring = expiring_in(&site.history(&overrides), &site.signed_dates());
             assert_eq!(expiring, expected, "{settings:?}, {turned_off:?}");
@@ -159,7 +161,7 @@ fn release_confirms_only_the_losses_of_its_client_and_series_up_to_its_lease() {
 
     let flags = HoldFlags::of(&site.records, &site.ledger, &client(0));
     let listed = snapshots.map(|snapshot| flags.add_flags(snapshot.clone(), &snapshot));
-    assert_eq!(listed.each_ref().map(SnapshotRecord::is_held), [true, false, false, true, false]);
+    assert_eq!(listed.each_ref().map(SnapshotRecord::is_before_loss), [false, false, false, true, false]);
     assert_eq!(listed.each_ref().map(SnapshotRecord::is_loss_confirmed), [false, false, true, true, false]);
     assert!(!flags.add_flags(foreign.clone(), &foreign).is_loss_confirmed());
 }
