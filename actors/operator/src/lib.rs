@@ -53,6 +53,7 @@ use protocol::{
     replicated::{
         ClientAttest, Enrollment, Offer, SnapshotRecord, Tenure,
         audit::{Act, AuditEntry},
+        cluster_version::ClusterVersions,
         ledger::TimeCheck,
     },
     time::UnixMillis,
@@ -254,6 +255,12 @@ impl Operator {
     #[env::boxed]
     pub async fn revoke_token(&self, id: TokenId, reason: &str) -> Result<(), Failure> {
         self.submit(vec![Payload::TokenRevocation(Revocation::new(id, reason))]).await
+    }
+
+    /// Whether the cluster version is below this program's, so that some orchestrator may lack its features.
+    #[env::boxed]
+    pub async fn is_upgrade_unfinished(&self) -> Result<bool, Failure> {
+        Ok(self.call(wire::GetVersions {}).await?.active.is_some_and(|level| level < ClusterVersions::OWN.last))
     }
 
     /// Asks every orchestrator of the newest keyset how it sees the cluster.

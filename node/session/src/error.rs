@@ -286,7 +286,7 @@ fn lockout_hint(code: ErrorCode, message: &str) -> Option<String> {
     }
     Some(match sentences::classify_lockout(message)? {
         KeyLockout::Revoked => format!(
-            "If only its keys were revoked, run {} here instead, which keeps its snapshots.",
+            "If only its keys were revoked and it has no malware, run {} here instead, which keeps its snapshots.",
             Cure::RecoverWithNewKit
         ),
         KeyLockout::Replaced => format!(

@@ -41,9 +41,7 @@ pub async fn examined_snapshots(reader: &mut dyn SnapshotReader) -> Result<Vec<S
     let mut failed_series = BTreeSet::new();
     for (id, series) in &all_series {
         // Each further series would wait for the same outage.
-        if !failed_series.is_empty()
-            || within_timeout(examine(reader, series, &mut signs, &mut before_gaps)).await.is_err()
-        {
+        if !failed_series.is_empty() || examine(reader, series, &mut signs, &mut before_gaps).await.is_err() {
             failed_series.insert(*id);
         }
     }
@@ -73,10 +71,10 @@ async fn examine(
     let series = &series[series.len().saturating_sub(SERIES_LEN_MAX)..];
     let first_new = series.iter().position(|record| !record.is_examined()).unwrap_or(0);
     let first_read = first_new.saturating_sub(limits::SUDDEN_BACKUPS - 1);
-    let mut totals = read_totals(reader, &series[first_read..]).await?;
+    let mut totals = within_timeout(read_totals(reader, &series[first_read..])).await?;
     // Only a loss needs the earlier manifests, which show whether it is usual.
     if first_read > 0 && totals.windows(2).any(|pair| pair[0].is_replaced_in(&pair[1])) {
-        totals = read_totals(reader, series).await?;
+        totals = within_timeout(read_totals(reader, series)).await?;
     }
 
     if let Some(newest) =
@@ -96,7 +94,7 @@ async fn examine(
             .iter()
             .find(|(later, other)| later > index && other.raised_at.is_some() && other.kind > LossKind::Deleted);
         let last = &totals[next_attack.map_or(totals.len(), |(later, _)| *later) - 1];
-        if is_still_lost(reader, &totals[index - 1], &totals[*index], last.record).await? {
+        if is_still_lost(reader, &totals[index - 1], &totals[*index], last.record).await {
             signs.push(*sign);
         } else {
             signs.retain(|earlier| earlier.series != sign.series || earlier.at != sign.at);
@@ -136,13 +134,13 @@ async fn read_totals<'a>(
 }
 
 /// Whether `last` lacks half of what the statistics of `after` have shown as lost. Those overstate a rewritten
-/// snapshot's loss too. A comparison that fails for damage counts as a loss.
+/// snapshot's loss too. A comparison that fails or takes too long counts as a loss.
 async fn is_still_lost(
     reader: &mut dyn SnapshotReader,
     before: &CommitTotals<'_>,
     after: &CommitTotals<'_>,
     last: &SnapshotRecord,
-) -> Result<bool, RepoError> {
+) -> bool {
     let (mut lost_files, mut lost_bytes) = (0, 0_u64);
     let mut is_proven = false;
     let mut visit = |change: &PathChange<'_>| {
@@ -153,8 +151,5 @@ async fn is_still_lost(
             || is_lost(bytes, bytes.saturating_sub(lost_bytes));
         !is_proven
     };
-    match reader.diff(before.record, last, "/".into(), &mut visit).await {
-        Err(error) if error.kind == RepoErrorKind::Retry => Err(error),
-        compared => Ok(is_proven || compared.is_err()),
-    }
+    within_timeout(reader.diff(before.record, last, "/".into(), &mut visit)).await.is_err() || is_proven
 }

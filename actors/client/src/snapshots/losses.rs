@@ -38,21 +38,24 @@ pub(super) async fn find_cautions(
     let key = |record: &SnapshotRecord| (record.repository, record.commit.series);
     let series: Vec<_> = older.skip(1).filter(|other| other.commit.complete && key(other) == key(selected)).collect();
 
-    let mut candidates = Vec::new();
-    if let Some(alarm) = selected.alarm() {
-        let is_good = |earlier: &&SnapshotRecord| {
-            !earlier.is_after_loss() && earlier.alarm().is_none_or(|other| other.good_until != alarm.good_until)
-        };
-        candidates.push((Some(alarm), series.iter().copied().find(is_good)));
-    }
-    let before_gaps = series.iter().filter(|earlier| earlier.is_before_gap()).take(limits::HOLDS_MAX);
-    candidates.extend(before_gaps.map(|earlier| (None, Some(*earlier))));
+    let path = path.unwrap_or(Path::new("/"));
 
-    let mut cautions = Vec::new();
-    for (alarm, earlier) in candidates {
-        let loss = compare(reader, alarm, earlier, selected, path.unwrap_or(Path::new("/"))).await;
-        cautions.extend(loss.map(|loss| SnapshotCaution::Loss(Box::new(loss))));
+    let mut losses = Vec::new();
+    let mut before = series.iter().copied();
+    let mut next_alarm = selected.alarm();
+    // A path that the last alarm has spared may be concerned by an earlier one.
+    while let Some(alarm) = next_alarm.filter(|_| losses.is_empty()) {
+        let earlier = before.find(|earlier| {
+            !earlier.is_after_loss() && earlier.alarm().is_none_or(|other| other.good_until != alarm.good_until)
+        });
+        losses.extend(compare(reader, Some(alarm), earlier, selected, path).await);
+        next_alarm = earlier.and_then(SnapshotRecord::alarm);
     }
+    for earlier in series.iter().filter(|earlier| earlier.is_before_gap()).take(limits::HOLDS_MAX) {
+        losses.extend(compare(reader, None, Some(earlier), selected, path).await);
+    }
+
+    let mut cautions: Vec<_> = losses.into_iter().map(|loss| SnapshotCaution::Loss(Box::new(loss))).collect();
     if !selected.is_examined() && selected.commit.complete && !series.is_empty() {
         cautions.push(SnapshotCaution::Uncompared(selected.id));
     }

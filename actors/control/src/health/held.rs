@@ -25,6 +25,8 @@ pub(crate) struct HeldSnapshots {
     pub held: Vec<HeldSnapshot>,
     /// The cause and the last good moment of each open alarm, the proposed one first.
     alarms: Vec<(LossKind, UnixMillis)>,
+    /// Whether a replacement has taken over since the last backup that has added to an open alarm.
+    is_replaced: bool,
     /// The jobs that still lack the data of an alarm.
     alarmed_jobs: BTreeSet<Option<JobId>>,
     /// For each job whose newest intact snapshot is from an alarm that has ended, the time of its last good one.
@@ -55,6 +57,7 @@ impl HeldSnapshots {
                 summary.alarms.push((alarm.kind(), alarm.good_until()));
             }
         }
+        summary.is_replaced = ledger.recovered_at(client) > open().flat_map(Alarm::signs).map(|sign| sign.at).max();
 
         let damaged = ledger.incomplete_snapshots(client);
         let mut last_good_at = BTreeMap::new();
@@ -135,8 +138,11 @@ impl MachineFacts<'_> {
             good_at: ledger.corrected_time(good_at.unwrap_or(*good_until)),
             last_good: last_good.iter().take(limits::JOBS_MAX).map(describe).collect(),
             before_gaps: gaps.iter().take(limits::HOLDS_MAX).map(describe).collect(),
-            other_alarm_at: others.last().map(|(_, at)| ledger.corrected_time(*at)),
-            only_series: (holds.alarmed_jobs.len() == 1 && last_good.len() == 1).then(|| last_good[0].id.short()),
+            // A typed time includes all of its second.
+            other_alarm_at: others.last().map(|(_, at)| ledger.corrected_time(UnixMillis(at.0.saturating_sub(1000)))),
+            only_series: (holds.alarmed_jobs.len() == 1 && last_good.len() == 1 && others.is_empty())
+                .then(|| last_good[0].id.short()),
+            is_replaced: holds.is_replaced,
             is_damaged: last_good.iter().any(|snapshot| snapshot.is_damaged),
             is_locked_out: self.is_locked_out,
         })

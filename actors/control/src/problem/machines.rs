@@ -50,6 +50,8 @@ pub struct AlarmDetails {
     pub is_damaged: bool,
     /// Whether the machine's keys are revoked, so that it can restore nothing.
     pub is_locked_out: bool,
+    /// Whether a replacement has taken over since, which a lockout would hit.
+    pub is_replaced: bool,
 }
 
 const DAMAGED_HOLD: &str = "The held snapshot is damaged, so its restore may lack files.";
@@ -84,6 +86,10 @@ pub fn alarm(client: &str, alarm: &AlarmDetails) -> HealthIssue {
         _ if alarm.is_locked_out => {
             problem.step(format!("To get the files back, run {} on a clean machine.", Cure::RecoverLastGood))
         }
+        _ if alarm.is_replaced => problem
+            .step("A replacement has taken over. Put its files back in place, and back up each job.")
+            .otherwise(format!("To {restore}"))
+            .otherwise(release),
         LossKind::Deleted | LossKind::LockedOut => problem.step(format!("To {restore}")).otherwise(release),
         LossKind::Replaced | LossKind::Encrypted => problem
             .step(format!("If it may have ransomware, restore nothing on it, and run {}.", Cure::LockOut(client)))

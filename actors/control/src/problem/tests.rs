@@ -108,6 +108,7 @@ fn of_machines() -> Vec<HealthIssue> {
         only_series: None,
         is_damaged: true,
         is_locked_out: false,
+        is_replaced: false,
     };
     let raise = format!("An admin can raise the quota with {}.", Cure::SetPolicy("client:laptop", "quota=4GB"));
     let exceeded = ExceededQuota { text: "This client stores 2.0 GB, and its quota is 2.0 GB.".into(), advice: raise };

@@ -138,7 +138,7 @@ impl ClientHolds {
         if !signs.is_empty() {
             signs.extend(measured.series.values().flat_map(|series| joining_signs(series)));
         }
-        let lockout = LockoutHold::of((records, ledger), client, releases, &measured);
+        let lockout = LockoutHold::of((records, ledger), client, releases, &measured, !signs.is_empty());
         signs.extend(lockout.iter().flat_map(|lockout| &lockout.signs));
         holds.alarms = Alarm::all_of(signs);
         if !holds.alarms.is_empty() || lockout.is_some() {

@@ -42,6 +42,7 @@ impl LockoutHold {
         client: &ClientId,
         releases: &HoldReleases,
         measured: &MeasuredSeries<'_>,
+        has_other_alarm: bool,
     ) -> Option<Self> {
         let lockout = records.lockout(client)?;
         let is_replaced = records.current_lockout(ledger.enrollment(client)?).is_none();
@@ -55,8 +56,10 @@ impl LockoutHold {
         let Some(good_until) = lockout.good_until else { return Some(Self { replaced_at, signs: Vec::new() }) };
 
         let is_doubted = |snapshot: &SnapshotRecord| snapshot.taken_at() > good_until && !is_new(snapshot);
+        // The admin's time overrules an alarm even if no snapshot follows it.
+        let last = complete().rfind(|snapshot| has_other_alarm && !is_new(snapshot));
         let mut signs = BTreeMap::new();
-        for snapshot in complete().filter(|snapshot| is_doubted(snapshot)) {
+        for snapshot in complete().filter(|snapshot| is_doubted(snapshot)).chain(last) {
             signs.entry(snapshot.commit.series).or_insert_with(|| {
                 let series = measured.series.get(&(snapshot.repository, snapshot.commit.series));
                 let series = series.map_or(&[][..], Vec::as_slice);

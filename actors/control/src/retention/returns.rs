@@ -34,8 +34,7 @@ impl AwaitedReturn {
         let series = MeasuredSeries::of((records, ledger), client)
             .series
             .remove(&(snapshot.repository, snapshot.commit.series))?;
-        let good_snapshots = || series.iter().filter(|earlier| earlier.record.at <= alarm.good_until());
-        let good = good_snapshots().rfind(|earlier| earlier.is_intact())?;
+        let good = series.iter().rfind(|earlier| earlier.record.at <= alarm.good_until() && earlier.is_intact())?;
 
         let mut lost = TreeSize::default();
         for step in Step::all_of(&series).filter(|step| step.after().record.at > alarm.good_until()) {
@@ -54,8 +53,9 @@ impl AwaitedReturn {
         let recovery = ledger.last_report(client).and_then(|stored| stored.report.finished_recovery.as_ref());
         let is_recovered = is_taken_over
             && recovery.is_some_and(|(started, restored)| {
+                let last_used = series.iter().rfind(|earlier| restored.contains(&earlier.record.id));
                 (last_sign_at..snapshot.at).contains(started)
-                    && good_snapshots().any(|earlier| restored.contains(&earlier.record.id))
+                    && last_used.is_some_and(|used| used.record.at <= alarm.good_until())
             });
         let ends_holds_from = first_hold_ended_by(&series, good.sequence());
         Some(Self { sequence: good.sequence(), ends_holds_from, size: good.extent.size, lost, is_recovered })

@@ -9,10 +9,10 @@ use control::{
     snapshots::JobNames,
 };
 use node_host::human;
-use node_session::{error::CliError, lookup::choose::choose, session::OperatorSession};
+use node_session::{command, error::CliError, lookup::choose::choose, session::OperatorSession};
 use protocol::{
     ids::{ClientId, LeaseId, SeriesId},
-    replicated::SnapshotRecord,
+    replicated::{LossKind, SnapshotRecord},
     wire::{ReviewedSnapshot, SnapshotReview},
 };
 
@@ -58,6 +58,8 @@ pub struct HoldRelease {
     series: Option<SeriesId>,
     /// The first held snapshot of each series whose holds it ends.
     held: Vec<SnapshotRecord>,
+    /// Whether it ends an alarm that may be about ransomware.
+    ends_attack: bool,
     /// The number of holds, in words.
     pub count_text: String,
     /// The lease of the newest snapshot. A loss in a later one begins a new hold.
@@ -72,14 +74,46 @@ impl HoldReleasePreview {
         let review = comparisons::await_review(session, client).await?;
         let warning = comparisons::uncompared_warning(&review);
         let series = snapshot.map(|prefix| series_of_snapshot(&review, client, prefix)).transpose()?;
+        require_replacement(session, client, &review).await?;
+        let mut listed = session.operator.snapshots(client).await?;
+        listed.retain(|snapshot| series.is_none_or(|series| snapshot.commit.series == series));
+        let open_alarms = listed.iter().filter_map(SnapshotRecord::alarm).filter(|alarm| alarm.is_open);
+        let alarms: BTreeMap<_, _> = open_alarms.map(|alarm| (alarm.good_until, alarm.kind)).collect();
+        // The admin may be following advice from before the second alarm.
+        if series.is_some() && alarms.len() > 1 {
+            let release_all = command!("nuthatch snapshot release-holds {}", client.short());
+            return Err(CliError::invalid("nothing was released, because that series has more than one open alarm").hint(
+                format!("Check the machine first. If every change is intended, run {release_all}, which ends all its alarms."),
+            ));
+        }
+
         let release = match series {
             Some(series) => (RELEASE_SERIES.into(), series.to_string()),
             None => (HOLDS_FIELD.into(), "false".into()),
         };
         let released = session.operator.review_snapshots(client, Some(vec![release])).await?;
-        let release = HoldRelease::between(&review, &released, client, series);
+        let ends_attack = alarms.values().any(|kind| *kind > LossKind::Deleted);
+        let release = HoldRelease::between(&review, &released, client, series)
+            .map(|release| HoldRelease { ends_attack, ..release });
         Ok(Self { review: released, warning, release })
     }
+}
+
+/// Refuses a release during a lockout, which would make the newest files the last good ones and free no snapshot.
+async fn require_replacement(
+    session: &OperatorSession,
+    client: ClientId,
+    review: &SnapshotReview,
+) -> Result<(), CliError> {
+    let Some(lockout) = session.operator.lockout(client).await? else { return Ok(()) };
+    let mut commits = review.snapshots.items.iter().map(|reviewed| &reviewed.record.commit);
+    if commits.any(|commit| commit.complete && Some(commit.lease) > lockout.through) {
+        return Ok(());
+    }
+    Err(CliError::invalid(
+        "nothing was released, because the hold of a lockout lasts until a replacement has backed up",
+    )
+    .hint("If the newest snapshots are good, repeat the lockout with the time `now`."))
 }
 
 fn is_in_series(snapshot: &ReviewedSnapshot, series: Option<SeriesId>) -> bool {
@@ -128,7 +162,7 @@ impl HoldRelease {
             review.snapshots.items.iter().filter(|reviewed| is_in_series(reviewed, series)).collect();
         let through_lease = selected.iter().map(|reviewed| reviewed.record.commit.lease).max()?;
         let count_text = human::counted(ended.len() as u64, "hold");
-        Some(Self { client, series, held, count_text, through_lease })
+        Some(Self { client, series, held, ends_attack: false, count_text, through_lease })
     }
 
     /// The sentence that names each job whose hold it ends. Returns `None` if it ends only precautions.
@@ -138,7 +172,12 @@ impl HoldRelease {
         }
         let describe = |held: &SnapshotRecord| format!("job {} (snapshot {})", names.label(held), held.id.short());
         let jobs: Vec<String> = self.held.iter().map(describe).collect();
-        Some(format!("No backup shows that the data is back in {}.", jobs.join(", ")))
+        let attack = if self.ends_attack {
+            " Files that ransomware may have replaced count as good after the release."
+        } else {
+            ""
+        };
+        Some(format!("No backup shows that the data is back in {}.{attack}", jobs.join(", ")))
     }
 
     /// Releases the holds, and returns the sentences that say so.

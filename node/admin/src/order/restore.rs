@@ -107,7 +107,7 @@ pub(super) async fn run(args: &OrderRestoreArgs, output: CommandOutput) -> Resul
                 return Err(CliError::invalid(
                     "nothing was ordered, because the newest backups are from after an alarm",
                 )
-                .hint("Repeat this command with --at last-good, or with --at now for the newest files."));
+                .hint("Repeat this command for `latest` with --at last-good, or with --at now for the newest files. You can also name a snapshot, as ID:PATH, which an agent of 0.8.0 needs."));
             }
             warn_of_holds(&client, output);
         }

@@ -78,11 +78,16 @@ impl CautionReporter {
         crate::terminal::input::can_ask(self.output)
     }
 
-    /// Whether the command has read files that an earlier alarm takes for encrypted, although it asked for good ones.
+    /// Whether the command asked for good files, and has read ones that an earlier alarm takes for encrypted, or that
+    /// could not be examined.
     pub fn is_last_good_in_doubt(&self) -> bool {
+        let is_doubt = |caution: &SnapshotCaution| {
+            let alarm = caution.loss().and_then(|loss| loss.alarm);
+            matches!(caution, SnapshotCaution::Uncompared(_))
+                || alarm.is_some_and(|alarm| alarm.kind == LossKind::Encrypted)
+        };
         let shown = self.shown();
-        let mut alarms = shown.cautions.iter().filter_map(|caution| caution.loss()?.alarm);
-        shown.moment == Some(Moment::LastGood) && alarms.any(|alarm| alarm.kind == LossKind::Encrypted)
+        shown.moment == Some(Moment::LastGood) && shown.cautions.iter().any(is_doubt)
     }
 
     /// Shows the cautions of the selection for `reference`, and returns its snapshot.

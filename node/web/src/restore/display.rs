@@ -81,6 +81,7 @@ pub(super) fn snapshot_marks(listed: &ListedSnapshot, is_newest: bool) -> Vec<St
         (is_newest, "newest"),
         (!listed.record.commit.complete, "partial"),
         (listed.record.is_held(), "held"),
+        (listed.record.is_after_loss(), "after an alarm"),
         (!listed.is_own, "another machine"),
         (listed.contents.is_err(), "unreadable"),
     ];

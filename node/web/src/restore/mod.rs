@@ -30,7 +30,7 @@ use actors_client::{
     snapshots::{FolderReach, FolderSearch, FolderState, ListedSnapshot, SnapshotCatalog, SnapshotListing},
 };
 use axum::Router;
-use control::snapshots::{SnapshotFilter, SnapshotRef};
+use control::snapshots::{Moment, SnapshotFilter, SnapshotRef, has_earlier_good_state};
 use env::Env;
 use node_host::{host_name, human, text::escape_controls};
 use node_session::{
@@ -121,7 +121,12 @@ impl SnapshotItem {
         }
 
         let records = catalog.records().await?;
-        let filter = catalog.filter();
+        let mut filter = catalog.filter().clone();
+        // Another job must not add files from after an alarm to a snapshot from before it.
+        if !self.snapshot.is_after_loss() && has_earlier_good_state(&records) {
+            filter.chosen_moment.get_or_insert(Moment::LastGood);
+        }
+        let filter = &filter;
         let mut search = FolderSearch { records: &records, filter, selected: &self.snapshot, folders: &folders, reach };
         let mut reader = catalog.lock_reader().await?;
         if !filter.names_snapshots() {

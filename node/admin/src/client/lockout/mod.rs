@@ -36,6 +36,8 @@ const UNCOMPARED: &str = "Warning: the orchestrators have not compared the newes
                           unnoticed. Repeat the lockout in a few minutes, or with a time before the attack.";
 const UNNOTICED: &str = "Nuthatch has noticed no attack, so the newest snapshots count as good. If they are not, repeat \
                          the lockout with a time before the attack, before any machine takes over.";
+const UPGRADING: &str = "Warning: the cluster's upgrade is unfinished, and an old orchestrator ignores the hold. Pin the \
+                         last good snapshots, or upgrade all orchestrators within seven days.";
 
 /// A lockout that has been checked, and has changed nothing yet.
 pub struct Lockout {
@@ -44,7 +46,7 @@ pub struct Lockout {
     facts: record::Lockout,
     domain: Domain,
     route: ReplacementRoute,
-    clone_warnings: Vec<String>,
+    warnings: Vec<String>,
 }
 
 /// The state that a replacement gets.
@@ -136,15 +138,21 @@ impl Lockout {
         // A repeated lockout keeps the time of the earlier one, until that machine's files are back.
         let mut alarms = listed.iter().filter_map(SnapshotRecord::alarm);
         let earlier = alarms.find(|alarm| alarm.is_open && alarm.kind == LossKind::LockedOut);
+        let stored = session.operator.lockout(enrollment.client).await?;
+        let stored = stored.filter(|lockout| lockout.certificate == enrollment.certificate_number);
+        let is_upgrading = session.operator.is_upgrade_unfinished().await?;
         let facts = record::Lockout {
             certificate: enrollment.certificate_number,
             through: last_lease(&listed),
-            good_until: good_until.or(earlier.map(|alarm| alarm.good_until)),
+            good_until: good_until
+                .or(stored.and_then(|lockout| lockout.good_until))
+                .or(earlier.map(|alarm| alarm.good_until)),
             generation: domain.generation,
-            refuses_kit: route.needs_token(),
+            refuses_kit: route.needs_token() && !is_upgrading,
         };
-        let clone_warnings = clone_warnings(&session.operator.clients().await?, enrollment.client);
-        Ok(Self { client: client.clone(), facts, domain, route, clone_warnings })
+        let mut warnings = clone_warnings(&session.operator.clients().await?, enrollment.client);
+        warnings.extend(is_upgrading.then(|| UPGRADING.to_owned()));
+        Ok(Self { client: client.clone(), facts, domain, route, warnings })
     }
 
     /// Describes the steps, and changes nothing.
@@ -165,8 +173,7 @@ impl Lockout {
         steps.extend(rotation.side_effects());
         steps.push(self.route.preview_step().to_owned());
 
-        let warnings =
-            [unsaved_kit_warning(&self.client).as_slice(), good.warning.as_slice(), &self.clone_warnings].concat();
+        let warnings = [unsaved_kit_warning(&self.client).as_slice(), good.warning.as_slice(), &self.warnings].concat();
         Ok(LockoutPreview { steps, warnings, pinned: good.ids })
     }
 
@@ -198,7 +205,7 @@ impl Lockout {
         let listed = session.operator.snapshots(client).await?;
         let state = self.facts.good_until.map_or(Moment::LastGood, Moment::At).newest_of_each_series(&listed);
         let mut description = format!("its {}", human::counted(listed.len() as u64, "snapshot"));
-        if let Some(newest) = state.first() {
+        if let Some(newest) = state.iter().find(|snapshot| snapshot.is_before_loss()).or(state.first()) {
             description += &format!(
                 ", of which the last good one is {} from {}",
                 newest.id.short(),
@@ -271,7 +278,7 @@ impl Lockout {
             notes.push(format!("After the recovery, run {deliver} here to give the replacement the new secret."));
         }
         notes.extend(good.warning);
-        notes.extend_from_slice(&self.clone_warnings);
+        notes.extend_from_slice(&self.warnings);
         Ok(LockoutOutcome { summary, recovery_token, notes, pinned: good.ids })
     }
 }

@@ -281,6 +281,7 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
     };
     paths += &labels_text(&[
         (record.is_held(), "held"),
+        (record.is_after_loss(), "after an alarm"),
         (!listed.is_own, "by another machine"),
         (listed.data_state.missing_chunks() > 0, "data missing"),
     ]);

@@ -49,8 +49,8 @@ pub fn hints(review: &SnapshotReview, client: ClientId) -> String {
     }
     if !snapshots.iter().any(holds::is_held) && snapshots.iter().any(holds::is_releasable) {
         text += &format!(
-            "\nThe snapshots before a large exclusion or change stay for a time, as a precaution. To let them expire \
-             sooner, run: {}",
+            "\nThe snapshots before a large exclusion, a large change or the end of an alarm stay for a time, as a \
+             precaution. To let them expire sooner, run: {}",
             release_command(client, None).line()
         );
     }
@@ -72,9 +72,7 @@ pub async fn review(
             format!("{warning}No hold can be released in that series. This command changed nothing.")
         }
         None if review.snapshots.items.iter().any(holds::is_held) => {
-            format!(
-                "{warning}The hold of a lockout lasts until a replacement has backed up. This command changed nothing."
-            )
+            format!("{warning}No hold can be released. This command changed nothing.")
         }
         None => format!("{warning}No snapshot is held. This command changed nothing."),
         Some(release) if is_confirmed => release.apply(session, names).await?,

@@ -69,8 +69,11 @@ pub(crate) async fn show(
         page.require_household_unlock()?;
     }
     let custody = machine.client.custody.unwrap_or_default();
-    let is_kit_refused =
-        machine.client.is_permanently_revoked() || (machine.client.revoked && custody.escrow.is_some());
+    let lockout = with_page_timeout(fleet.session.operator.lockout(machine.id)).await?;
+    let is_kit_refused = machine.client.is_permanently_revoked()
+        || lockout.is_some_and(|lockout| {
+            lockout.refuses_kit && lockout.certificate == machine.client.enrollment.certificate_number
+        });
     render(&RecoveryPage {
         offers_kit: !is_kit_refused && (custody.kit_kept || !machine.has_recovery_key()),
         is_server,
