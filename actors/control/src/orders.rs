@@ -7,7 +7,7 @@ use protocol::{
     ids::{ClientId, ClusterId, PublicKey},
     limits,
     path::{Component, Path},
-    record::{Order, Payload, Record, RestoreSource, Task},
+    record::{Order, Payload, Record, Task},
     replicated::{Enrollment, OrderAnswer, audit::Act},
     time::UnixMillis,
     wire::ClientStatus,
@@ -17,7 +17,6 @@ use crate::{
     Ledger, RecordSet,
     ledger::{RESTORE_PATH_BYTES_MAX, StoredOrder},
     policy::{ClientAttributes, SelectedPolicies},
-    snapshots::{Moment, SnapshotRef},
 };
 
 impl StoredOrder {
@@ -88,18 +87,6 @@ pub fn audit_label(task: Task) -> &'static str {
 /// The name of the subdirectory that an order to restore creates: the UTC date of the order, and its short id.
 pub fn restore_directory_name(order: &Order) -> String {
     format!("{:.10}-{}", order.given.to_string(), order.id.short())
-}
-
-/// The words that an order has in place of `latest` if its author has chosen a moment. An agent of 0.8.0 finds no such
-/// snapshot, and so restores nothing.
-pub const ORDERED_MOMENTS: [(&str, Moment); 2] = [("now", Moment::Now), ("last-good", Moment::LastGood)];
-
-/// The snapshot that an order to restore names, and the moment that its author has chosen.
-pub fn ordered_snapshot(source: &RestoreSource) -> (SnapshotRef, Option<Moment>) {
-    match ORDERED_MOMENTS.into_iter().find(|(word, _)| *word == source.snapshot) {
-        Some((_, moment)) => (SnapshotRef::Latest, Some(moment)),
-        None => (source.snapshot.as_str().into(), None),
-    }
 }
 
 /// Refuses a path that an order to restore cannot name. Both the operator and the client check it.

@@ -17,7 +17,7 @@ use protocol::{
         keys::{self, Generation, IndexKey, IndexKeys},
         recovery_key::BindingKey,
     },
-    ids::{ClientId, DomainId, EncryptionKey, PublicKey},
+    ids::{ClientId, DomainId, EncryptionKey, PublicKey, TokenId},
     limits,
     record::{
         AdminSecrets, Chunker, Codec, Committed, Domain, Keyset, MemberSecrets, Payload, Record, SecretId,
@@ -170,16 +170,17 @@ impl Operator {
     /// Gives a domain a new generation and index key, which revoked members do not receive.
     #[env::boxed]
     pub async fn rotate_domain(&self, id: &DomainId) -> Result<SecretDelivery, Failure> {
-        self.rotate_domain_without(id, &[]).await
+        self.rotate_domain_without(id, &[], &[]).await
     }
 
     /// Does the same, and also leaves out the members whose recovery kits an attacker may have. A replacement gets the
-    /// secrets from a later recovery token or delivery.
+    /// secrets from a later recovery token or delivery. The holders of the `recovery_tokens` get those of their clients.
     #[env::boxed]
     pub async fn rotate_domain_without(
         &self,
         id: &DomainId,
         withheld_from: &[ClientId],
+        recovery_tokens: &[(ClientId, TokenId)],
     ) -> Result<SecretDelivery, Failure> {
         let domain_records = self.fetch_domain_records(id).await?;
         let mut secrets = self.decrypt_own_secrets(&domain_records)?;
@@ -195,7 +196,7 @@ impl Operator {
                 // completes the delivery.
                 self.submit_admin_secrets(&domain_records, &next).await?;
                 self.await_ledger_backup().await?;
-                let delivered = self.distribute_secrets(id, &next, withheld_from).await?;
+                let delivered = self.distribute_secrets(id, &next, withheld_from, recovery_tokens).await?;
                 return Ok(SecretDelivery { generation: next.newest_generation(), ..delivered });
             }
             // The other admin's generation may already be in use, so it must be kept.
@@ -227,7 +228,7 @@ impl Operator {
             self.submit_admin_secrets(&domain_records, &secrets).await?;
             self.await_ledger_backup().await?;
         }
-        self.distribute_secrets(id, &secrets, &[]).await
+        self.distribute_secrets(id, &secrets, &[], &[]).await
     }
 
     /// Sets or clears the escrow key to which a domain's members encrypt their keys. If it is the domain's key already,
@@ -315,6 +316,7 @@ impl Operator {
         id: &DomainId,
         secrets: &Welcome,
         withheld_from: &[ClientId],
+        recovery_tokens: &[(ClientId, TokenId)],
     ) -> Result<SecretDelivery, Failure> {
         let domain_records = self.fetch_domain_records(id).await?;
         let secrets = &mut secrets.clone();
@@ -332,6 +334,7 @@ impl Operator {
         for member in &members {
             records.push(self.encrypt_for_member(
                 member,
+                recovery_tokens,
                 secrets,
                 self.version_for_secrets(&domain_records, secrets),
             )?);
@@ -441,6 +444,7 @@ impl Operator {
     fn encrypt_for_member(
         &self,
         member: &ClientStatus,
+        recovery_tokens: &[(ClientId, TokenId)],
         secrets: &Welcome,
         version: Version,
     ) -> Result<SignedRecord, Failure> {
@@ -452,6 +456,8 @@ impl Operator {
             recipients.push(enrollment.keys.sealing);
         }
         recipients.push(enrollment.kit.opening);
+        let tokens = recovery_tokens.iter().filter(|(client, _)| member.revoked && *client == enrollment.client);
+        recipients.extend(tokens.filter_map(|(_, token)| sign::to_x25519(&PublicKey(token.0)).ok()));
         // A member with invalid keys must not block delivery to the others.
         let sealed = MemberSecrets::encrypt(enrollment.client, secrets, &recipients, fill)
             .or_else(|_| MemberSecrets::encrypt(enrollment.client, secrets, &[], fill))?;

@@ -10,8 +10,8 @@
 use std::{io, sync::Arc};
 
 use control::{
-    orders::{check_restore_path, ordered_snapshot, restore_directory_name},
-    snapshots::{NoMatch, SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef},
+    orders::{check_restore_path, restore_directory_name},
+    snapshots::{NoMatch, SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef, ordered_snapshot},
 };
 use env::{
     Files,

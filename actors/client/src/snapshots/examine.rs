@@ -1,10 +1,10 @@
-//! Marks the losses in the snapshots that no orchestrator has examined, by the rules of `control::snapshots`.
+//! Marks the losses in the snapshots that no orchestrator has examined, by the rules of `control::retention`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use control::{
-    retention::thresholds::is_lost,
-    snapshots::{Alarm, CommitTotals, LossSign, in_time_order, signs_in_statistics},
+    retention::{Alarm, LossSign, thresholds::is_lost},
+    snapshots::{CommitTotals, in_time_order, signs_in_statistics},
 };
 use protocol::{
     failure::Failure,

@@ -14,8 +14,8 @@ use super::MachineFacts;
 use crate::{
     Ledger, RecordSet,
     problem::machines::{self, AlarmDetails},
-    retention::{ClientHolds, KeepReason},
-    snapshots::{Alarm, JobNames},
+    retention::{Alarm, ClientHolds, KeepReason},
+    snapshots::JobNames,
 };
 
 /// The holds of a client.

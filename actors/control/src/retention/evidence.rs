@@ -12,13 +12,13 @@ use protocol::{
 };
 
 use super::{
-    ClientHolds, SeriesChanges,
+    ClientHolds, LossSign, SeriesChanges,
     disks::{bytes_with_disk_back, has_moved_disk},
     measured::{MeasuredSeries, MeasuredSnapshot, with_expected_sizes},
     signs::cause_of_shrinking,
     thresholds::is_about_as_large,
 };
-use crate::{Ledger, RecordSet, snapshots::LossSign};
+use crate::{Ledger, RecordSet};
 
 /// The records of one series that no hold needs.
 #[derive(Debug)]

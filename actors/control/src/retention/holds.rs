@@ -18,7 +18,7 @@ use protocol::{
 };
 
 use super::{
-    KeepReason, RetentionByJob, SeriesChanges,
+    Alarm, KeepReason, LossSign, RetentionByJob, SeriesChanges,
     changes::KEEP_AFTER_CHANGE_MS,
     exclusions, is_judged,
     lockout::LockoutHold,
@@ -26,11 +26,7 @@ use super::{
     signs::{joining_signs, raising_signs},
     thresholds::is_about_as_large,
 };
-use crate::{
-    Ledger, RecordSet,
-    policy::SelectedPolicies,
-    snapshots::{Alarm, LossSign},
-};
+use crate::{Ledger, RecordSet, policy::SelectedPolicies};
 
 /// The holds of one client.
 #[derive(Debug, Clone, Default)]

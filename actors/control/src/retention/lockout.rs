@@ -9,8 +9,8 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{HoldReleases, measured::MeasuredSeries, signs::Step};
-use crate::{Ledger, RecordSet, snapshots::LossSign};
+use super::{HoldReleases, LossSign, measured::MeasuredSeries, signs::Step};
+use crate::{Ledger, RecordSet};
 
 impl RecordSet {
     /// A client's last lockout.

@@ -7,6 +7,7 @@
 //! admin has accepted it, and it never displaces an ordinary snapshot. Those displace the accepted imports of their own
 //! series, which are rewritten snapshots without a link. One with a link is judged by the record of its original.
 
+mod alarm;
 mod changes;
 mod disks;
 mod evidence;
@@ -39,6 +40,7 @@ use protocol::{
 
 pub(crate) use self::evidence::{UnneededRecords, unneeded_records};
 pub use self::{
+    alarm::{Alarm, LossSign, unusual_amounts},
     changes::{MeasuredBackup, SeriesChanges},
     exclusions::confirm_exclusion,
     holds::{ClientHolds, HoldReleases},

@@ -3,12 +3,12 @@
 use protocol::replicated::{Comparison, LossKind, Measure, SnapshotRecord, TreeSize};
 
 use super::{
-    ClientHolds,
+    Alarm, ClientHolds,
     measured::{MeasuredSeries, first_hold_ended_by},
     signs::Step,
     thresholds::{NOTABLE_DIVISOR, has_halved},
 };
-use crate::{Ledger, RecordSet, snapshots::Alarm};
+use crate::{Ledger, RecordSet};
 
 /// The last good snapshot of a series that still lacks data.
 #[derive(Debug, Clone, Copy)]

@@ -8,12 +8,12 @@ use protocol::{
 };
 
 use super::{
-    SeriesChanges,
+    LossSign, SeriesChanges,
     disks::has_lost_disk,
     measured::{MeasuredSnapshot, with_expected_sizes},
     thresholds::{TINY_SIZE, has_halved, is_about_as_large, is_lost},
+    unusual_amounts,
 };
-use crate::snapshots::{LossSign, unusual_amounts};
 
 /// A backup of a series that has a predecessor.
 #[derive(Clone, Copy)]

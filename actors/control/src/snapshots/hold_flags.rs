@@ -2,10 +2,9 @@
 
 use protocol::{ids::ClientId, replicated::SnapshotRecord};
 
-use super::Alarm;
 use crate::{
     Ledger, RecordSet,
-    retention::{ClientHolds, HoldReleases, KeepReason},
+    retention::{Alarm, ClientHolds, HoldReleases, KeepReason},
 };
 
 /// The holds of one client, and their releases.

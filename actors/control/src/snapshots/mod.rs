@@ -4,7 +4,6 @@
 //! adds the steps that read from the storage.
 
 mod address;
-mod alarm;
 mod caution;
 #[cfg(test)]
 mod fallback_tests;
@@ -24,14 +23,13 @@ mod unlisted;
 
 pub use self::{
     address::{SnapshotAddress, SnapshotRef},
-    alarm::{Alarm, LossSign, unusual_amounts},
     caution::{DataLoss, LostFiles, OlderForPath, SnapshotCaution},
     fallbacks::{FallbackOriginal, fallback_originals, originals_of_rewrites},
     filter::{SnapshotFilter, in_time_order},
     forget::{ForgetSelection, has_expired_snapshots, leaves_no_complete_snapshot},
     hold_flags::HoldFlags,
     jobs::{JobNames, has_named_job, is_of_job, is_same_job, newest_of_each_job},
-    moment::{Moment, has_earlier_good_state},
+    moment::{Moment, ORDERED_MOMENTS, has_earlier_good_state, ordered_snapshot},
     relisting::{RewrittenSnapshot, SnapshotsToRelist, listed_originals, rewritten_snapshots},
     select::{
         NoMatch, STRICT_PREFIX_DIGITS_MIN, find_by_prefix, find_forgotten, find_reviewed, latest_candidates,

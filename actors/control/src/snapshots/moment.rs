@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use protocol::{replicated::SnapshotRecord, time::UnixMillis};
+use protocol::{record::RestoreSource, replicated::SnapshotRecord, time::UnixMillis};
 
-use super::in_time_order;
+use super::{SnapshotRef, in_time_order};
 
 /// A point in a machine's history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -55,6 +55,18 @@ impl Moment {
 /// Whether the last good state differs from the newest one.
 pub fn has_earlier_good_state(listed: &[SnapshotRecord]) -> bool {
     Moment::LastGood.newest_of_each_series(listed) != Moment::Now.newest_of_each_series(listed)
+}
+
+/// The words that an order has in place of `latest` if its author has chosen a moment. An agent of 0.8.0 finds no such
+/// snapshot, and so restores nothing.
+pub const ORDERED_MOMENTS: [(&str, Moment); 2] = [("now", Moment::Now), ("last-good", Moment::LastGood)];
+
+/// The snapshot that an order to restore names, and the moment that its author has chosen.
+pub fn ordered_snapshot(source: &RestoreSource) -> (SnapshotRef, Option<Moment>) {
+    match ORDERED_MOMENTS.into_iter().find(|(word, _)| *word == source.snapshot) {
+        Some((_, moment)) => (SnapshotRef::Latest, Some(moment)),
+        None => (source.snapshot.as_str().into(), None),
+    }
 }
 
 #[cfg(test)]

@@ -9,9 +9,10 @@ use protocol::{
     replicated::{Coverage, FileCounts, LossKind, SnapshotRecord, TreeSize},
 };
 
-use super::{LossSign, unusual_amounts};
-use crate::retention::thresholds::{
-    DAY_MS, TINY_SIZE, has_halved, is_about_as_large, is_lost, is_tiny, notable_encrypted_files,
+use crate::retention::{
+    LossSign,
+    thresholds::{DAY_MS, TINY_SIZE, has_halved, is_about_as_large, is_lost, is_tiny, notable_encrypted_files},
+    unusual_amounts,
 };
 
 /// A loss counts for this long, because nothing in a storage says that an admin has confirmed it.

@@ -15,6 +15,7 @@ use protocol::{
 };
 
 use super::*;
+use crate::retention::Alarm;
 
 const CLIENT: ClientId = ClientId([1; 16]);
 

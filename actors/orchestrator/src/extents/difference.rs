@@ -5,7 +5,7 @@
 //! data that the snapshot lacks. Tree nodes do not count as lost, because they change with every timestamp.
 //!
 //! Small chunks count as the whole chunks that they replace, so that a database does not outnumber the documents beside
-//! it. By number, they are lost only as far as no others have taken their place. That tells a database that was
+//! it. They are lost only as far as no others have taken their place. That tells a database that was
 //! encrypted from one that changes everywhere each day. A client splits a chunk only after an edit, so whole chunks
 //! that have given way to small ones are not lost either.
 
@@ -351,9 +351,11 @@ pub async fn compare_trees(
     }
 
     let ComparisonTotals { size, balance, small_balance, split_growth, lost_nodes, lost_ids, .. } = totals;
-    let split_lost = TreeSize { chunks: split_growth.min(0).unsigned_abs(), ..small_balance.lost() };
+    let split_lost =
+        TreeSize { chunks: split_growth.min(0).unsigned_abs(), bytes: totals.split_bytes_growth.min(0).unsigned_abs() };
     let (small_count, whole_count) = totals.replaced_small_chunks;
-    let changed_chunks = small_balance.lost().chunks.saturating_mul(whole_count) / small_count.max(1);
+    let changed = small_balance.lost();
+    let changed = TreeSize { chunks: changed.chunks.saturating_mul(whole_count) / small_count.max(1), ..changed };
     let growth =
         TreeSize { chunks: split_growth.max(0).unsigned_abs(), bytes: totals.split_bytes_growth.max(0).unsigned_abs() };
     let newly_split = balance.lost().at_most(growth);
@@ -362,7 +364,7 @@ pub async fn compare_trees(
     Ok(Some(TreeComparison {
         size: TreeSize { chunks: size.chunks.saturating_add_signed(split_growth), ..size },
         lost,
-        edited: newly_split.plus(TreeSize { chunks: changed_chunks.saturating_sub(split_lost.chunks), bytes: 0 }),
+        edited: newly_split.plus(changed.minus(split_lost)),
         lost_nodes,
         lost_ids: lost_ids.saturating_add(split_lost.chunks),
         wiped: wiped.saturating_add(split_lost.chunks).min(lost.chunks),

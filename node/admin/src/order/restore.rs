@@ -4,8 +4,8 @@ use std::ffi::OsString;
 
 use control::{
     health::describe_cause,
-    orders::{ORDERED_MOMENTS, check_restore_path, restore_directory_name},
-    snapshots::{SnapshotAddress, SnapshotRef, has_earlier_good_state},
+    orders::{check_restore_path, restore_directory_name},
+    snapshots::{ORDERED_MOMENTS, SnapshotAddress, SnapshotRef, has_earlier_good_state},
 };
 use node_host::text;
 use node_session::{

@@ -207,9 +207,11 @@ fn backup_of_a_blank_replacement_does_not_silently_win(mut desk: Desk<'_>) {
     desk.put("home/.bashrc".as_ref(), Some("fresh"));
     desk.back_up(&["home"]);
     let listed = desk.member.run(&["snapshot", "list"]).well();
-    let advice = format!("nuthatch restore {} DIRECTORY", &listed["snapshots"][0]["id"].as_str().unwrap()[..8]);
-    let done = desk.recover(&desk.kit(), &["--yes"]);
-    assert!(done["notes"].to_string().contains(&advice), "{done}");
+    let good = &listed["snapshots"][0]["id"].as_str().unwrap()[..8];
+    let kit = desk.kit();
+    desk.replace(&kit, &["--to", &desk.member.file("back"), "--yes"]).fails(1, "invalid", &["--at last-good"]);
+    let done = desk.recover(&kit, &["--yes", "--at", "now"]);
+    assert!(done["notes"].to_string().contains(good), "{done}");
 }
 
 #[test]

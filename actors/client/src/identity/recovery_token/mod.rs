@@ -204,7 +204,8 @@ impl TokenClient {
         let mut secrets =
             self.token.decrypt_welcome(&self.token_terms, &ring.domain_secrets()).map_err(|_| forged_ring_error())?;
         secrets.add_missing(&ring.domain_secrets());
-        if let Some(key) = member_key {
+        // The lockout of another machine encrypts the new secrets to this token too.
+        for key in member_key.into_iter().chain([&self.token.0.signer().decryption_key()]) {
             self.configuration.add_generations(self.recovery_terms.client, key, &mut secrets);
         }
         if secrets.newest_generation() < self.configuration.generation() {

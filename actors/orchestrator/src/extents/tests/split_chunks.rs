@@ -50,7 +50,7 @@ async fn renaming_copying_restoring_and_a_busy_day_hold_nothing_but_encryption_d
     server.edit("copy", 60);
     server.machine.remove("renamed");
     server.machine.back_up().await;
-    server.edit("copy", 600);
+    server.edit("copy", 2000);
     server.machine.back_up().await;
     server.machine.write("copy", older.clone());
     server.machine.back_up().await;
@@ -68,7 +68,7 @@ async fn renaming_copying_restoring_and_a_busy_day_hold_nothing_but_encryption_d
 }
 
 #[tokio::test]
-async fn scattered_edits_of_a_quiet_database_lose_only_their_small_chunks() {
+async fn scattered_edits_of_a_quiet_database_lose_almost_nothing() {
     let machine = Machine::with_chunker(DATABASE_CHUNKER);
     let mut server = Server { machine, database: noise(1, DATABASE_BYTES) };
     server.edit("database", 0);
@@ -84,7 +84,7 @@ async fn scattered_edits_of_a_quiet_database_lose_only_their_small_chunks() {
     server.edit_evenly(0..DATABASE_BYTES, 6000);
     assert_eq!(server.machine.back_up().await, NONE);
     let lost = server.machine.unexplained;
-    assert!(lost.bytes > 0 && lost.bytes < size.bytes / 4, "{lost:?} of {size:?}");
+    assert!(lost.bytes < size.bytes / 20, "{lost:?} of {size:?}");
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use node_session::{
     command, error::CliError, lookup::domain::domains, selection::moment::TypedMoment, session::OperatorSession,
 };
 use protocol::{
-    ids::{LeaseId, SnapshotId},
+    ids::{ClientId, LeaseId, SnapshotId, TokenId},
     record::{self, Domain, Revoked},
     replicated::{LossKind, SnapshotRecord},
     time::UnixMillis,
@@ -159,7 +159,7 @@ impl Lockout {
     #[env::boxed]
     pub async fn preview(&self, session: &OperatorSession) -> Result<LockoutPreview, CliError> {
         let good = self.last_good_state(session).await?;
-        let rotation = self.plan_rotation(session).await?;
+        let (rotation, _) = self.plan_rotation(session).await?;
 
         let mut steps = Vec::new();
         if !self.client.revoked {
@@ -188,14 +188,17 @@ impl Lockout {
         })
     }
 
-    /// The rotation spares the lines of other lockouts, which no locked-out machine has seen.
-    async fn plan_rotation(&self, session: &OperatorSession) -> Result<DomainRotation, CliError> {
+    /// The rotation, and the lines of other lockouts. It spares those, because no locked-out machine has seen them.
+    async fn plan_rotation(
+        &self,
+        session: &OperatorSession,
+    ) -> Result<(DomainRotation, Vec<(ClientId, TokenId)>), CliError> {
         let mut rotation = DomainRotation::plan(session, &self.domain).await?;
         let ids: Vec<_> = rotation.usable_tokens.iter().map(|token| token.token).collect();
         let mut lines = session.operator.recovery_terms(&ids).await?;
         lines.retain(|_, terms| terms.revoked != Revoked::No && terms.client != self.client.enrollment.client);
         rotation.usable_tokens.retain(|token| !lines.contains_key(&token.token));
-        Ok(rotation)
+        Ok((rotation, lines.into_iter().map(|(token, terms)| (terms.client, token)).collect()))
     }
 
     /// Has the orchestrators compare the newest snapshots first, because only that reveals an attack in them.
@@ -235,7 +238,7 @@ impl Lockout {
         if through > self.facts.through {
             session.operator.lock_out(client, record::Lockout { through, ..self.facts }, reason).await?;
         }
-        let rotation = self.plan_rotation(session).await?;
+        let (rotation, spared_lines) = self.plan_rotation(session).await?;
         rotation.revoke_tokens(session).await?;
         let good = self.last_good_state(session).await?;
 
@@ -252,7 +255,7 @@ impl Lockout {
             }
         }
         session.domain_secrets(&self.domain).await?;
-        session.operator.rotate_domain_without(&self.domain.id, &withheld_from).await?;
+        session.operator.rotate_domain_without(&self.domain.id, &withheld_from, &spared_lines).await?;
 
         // The token comes last, because it carries the new secret.
         let mut recovery_token = None;

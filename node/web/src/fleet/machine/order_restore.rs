@@ -9,8 +9,8 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use control::{
-    orders::{ORDERED_MOMENTS, check_restore_path},
-    snapshots::{Moment, has_earlier_good_state},
+    orders::check_restore_path,
+    snapshots::{Moment, ORDERED_MOMENTS, has_earlier_good_state},
 };
 use node_admin::order::parse_restore_source;
 use node_host::text::safe_path;

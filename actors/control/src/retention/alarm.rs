@@ -11,7 +11,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::retention::thresholds::{DAY_MS, HABIT_MS, is_similar};
+use super::thresholds::{DAY_MS, HABIT_MS, is_similar};
 
 /// Quiet backups do not end a run of encryptions within this time.
 const QUIET_MS: u64 = 3 * DAY_MS;
