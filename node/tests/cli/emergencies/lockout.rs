@@ -165,7 +165,7 @@ fn a_lockout_stops_the_kit_keeps_its_time_and_spares_the_line_of_another() {
     replace(&fleet, "spare", "token", &family_words, &["--to", &back, "--at", "last-good"]).well();
     fleet.assert_restored("source", "back");
     fleet.client("spare", &["backup"]).well();
-    assert_eq!(generation_of(&fleet, "a"), generation_of(&fleet, "b"), "the first line has an outdated secret");
+    assert_eq!(generation_of(&fleet, "a"), 3, "the first line lacks the secret of the third lockout");
     poll_slowly(|| fleet.operator(&["client", "show", "a"]).well(), |client| client["protected"] == true);
     fleet.client("spare", &["restore", "latest", &fleet.file("again")]).well();
 }

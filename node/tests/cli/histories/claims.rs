@@ -116,7 +116,7 @@ impl Household {
             taken_ms: row["taken_ms"].as_u64().unwrap(),
             is_damaged: has("snapshot_list", &|shown| shown["id"] == row["id"] && shown["damaged"] == true),
             is_kept: row["state"] == "keep",
-            is_held: row["reasons"].to_string().contains("held: later backups"),
+            is_held: ["held: later backups", "open alarm"].iter().any(|hold| row["reasons"].to_string().contains(hold)),
         };
         let mut snapshots: Vec<Listed> = retention.iter().filter(is_listed).map(listed).collect();
         let machine = &self.machines[index];

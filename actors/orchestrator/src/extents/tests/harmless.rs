@@ -1,6 +1,6 @@
 //! Twelve weeks of ordinary work, which must raise no alarm.
 
-use super::{partial::compressed, split_chunks::DATABASE_CHUNKER, *};
+use super::{partial::compressed, *};
 
 #[tokio::test]
 async fn a_growing_photo_library_is_never_held() {
@@ -148,8 +148,8 @@ async fn a_desktop_with_upgrades_a_browser_mail_and_builds_is_never_held() {
 /// The database is quiet at first and on weekends. Its last day of each month rewrites a report table.
 #[tokio::test]
 async fn a_database_with_quiet_and_busy_days_is_never_held() {
-    const PAGE: usize = 128;
-    let mut machine = Machine::with_chunker(DATABASE_CHUNKER);
+    const PAGE: usize = 64;
+    let mut machine = Machine::new();
     let mut database = text(0, 600_000);
     for day in 0..DAYS {
         let pages = if day < 3 || day % 7 > 4 { 1 } else { 20 + pick(day, 200) };

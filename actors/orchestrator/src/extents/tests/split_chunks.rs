@@ -3,7 +3,7 @@
 use super::*;
 
 const DATABASE_BYTES: usize = 600_000;
-pub(super) const DATABASE_CHUNKER: Chunker = Chunker { min: 4 << 10, average: 16 << 10, max: 64 << 10 };
+const DATABASE_CHUNKER: Chunker = Chunker { min: 4 << 10, average: 16 << 10, max: 64 << 10 };
 
 /// A machine whose database has been edited in nearly every chunk for four days.
 struct Server {
@@ -89,9 +89,9 @@ async fn scattered_edits_of_a_quiet_database_lose_almost_nothing() {
 
 #[tokio::test]
 async fn a_restore_after_a_rotation_ends_the_hold() {
-    let Server { mut machine, database } = Server::new(0).await;
+    let Server { mut machine, database } = Server::new(60).await;
     machine.write("database", noise(2, DATABASE_BYTES));
-    assert!(machine.back_up().await.contains(&4));
+    assert_eq!(machine.back_up().await, [4]);
     machine.rotate();
     machine.write("database", database);
     assert_eq!(machine.back_up().await, NONE);
