@@ -1,6 +1,6 @@
 //! Twelve weeks of ordinary work, which must raise no alarm.
 
-use super::{partial::compressed, *};
+use super::{partial::compressed, split_chunks::DATABASE_CHUNKER, *};
 
 #[tokio::test]
 async fn a_growing_photo_library_is_never_held() {
@@ -148,9 +148,9 @@ async fn a_desktop_with_upgrades_a_browser_mail_and_builds_is_never_held() {
 /// The database is quiet at first and on weekends. Its last day of each month rewrites a report table.
 #[tokio::test]
 async fn a_database_with_quiet_and_busy_days_is_never_held() {
-    const PAGE: usize = 64;
-    let mut machine = Machine::new();
-    let mut database = text(0, 600_000);
+    const PAGE: usize = 128;
+    let mut machine = Machine::with_chunker(DATABASE_CHUNKER);
+    let mut database = text(0, 2_000_000);
     for day in 0..DAYS {
         let pages = if day < 3 || day % 7 > 4 { 1 } else { 20 + pick(day, 200) };
         for seed in 1000 * (day + 1)..1000 * (day + 1) + pages {
@@ -158,7 +158,7 @@ async fn a_database_with_quiet_and_busy_days_is_never_held() {
             database[offset..offset + PAGE].copy_from_slice(&text(seed, PAGE));
         }
         if day % 28 == 27 {
-            database[..60_000].copy_from_slice(&text(day, 60_000));
+            database[..200_000].copy_from_slice(&text(day, 200_000));
         }
         database.extend(text(500 + day, 10 * PAGE));
         machine.write("shop.db", database.clone());

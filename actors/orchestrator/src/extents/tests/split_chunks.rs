@@ -3,7 +3,7 @@
 use super::*;
 
 const DATABASE_BYTES: usize = 600_000;
-const DATABASE_CHUNKER: Chunker = Chunker { min: 4 << 10, average: 16 << 10, max: 64 << 10 };
+pub(super) const DATABASE_CHUNKER: Chunker = Chunker { min: 4 << 10, average: 16 << 10, max: 64 << 10 };
 
 /// A machine whose database has been edited in nearly every chunk for four days.
 struct Server {

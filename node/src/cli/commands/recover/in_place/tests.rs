@@ -20,7 +20,7 @@ fn set_aside(home: &Path, templates: &[&str], differing: &[&str]) -> Result<(), 
 }
 
 #[test]
-fn making_way_loses_no_file_and_stops_at_one_that_cannot_be_renamed() {
+fn making_way_loses_no_file_that_an_earlier_recovery_has_set_aside() {
     let directory = tempfile::tempdir().unwrap();
     let home = directory.path().join("home");
     fs::create_dir(&home).unwrap();
@@ -30,12 +30,10 @@ fn making_way_loses_no_file_and_stops_at_one_that_cannot_be_renamed() {
     symlink("..", home.join("link")).unwrap();
     let content = |name: &str| fs::read_to_string(home.join(name)).unwrap();
 
-    let error = set_aside(&home, &[".profile"], &["first", "first-wal", "second"]).unwrap_err();
-    assert!(error.message.contains("home/second"), "{error:?}");
+    set_aside(&home, &[".profile"], &["first", "first-wal", "second"]).unwrap();
     assert_eq!(content("first.before-recovery"), "first");
-    for name in [".profile", "second", "second.before-recovery"] {
-        assert_eq!(content(name), name);
-    }
+    assert_eq!(content("second.2.before-recovery"), "second");
+    assert_eq!(content("second.before-recovery"), "second.before-recovery");
 
     set_aside(&home, &[], &["link/outside"]).unwrap_err();
     assert_eq!(content("../outside"), "../outside");

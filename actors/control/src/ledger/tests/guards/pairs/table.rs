@@ -45,7 +45,7 @@ const LEAVER_STAYS: Verdict =
     tested_in!("node/admin/src/client/leavers.rs", the_longest_fixed_keep_within_of_a_name_keeps_its_snapshots);
 const ORIGINAL_IN_USE: Verdict = tested_in!(
     "node/admin/src/erase/tests.rs",
-    a_held_shared_or_recovering_original_stays_with_or_without_a_replacement
+    a_shared_or_recovering_original_stays_and_a_held_one_needs_a_replacement
 );
 const ERASURE_WAITS: Verdict =
     tested_in!("node/admin/src/erase/tests.rs", originals_wait_until_every_replacement_is_checked_and_whole);
