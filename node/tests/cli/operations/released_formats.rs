@@ -440,7 +440,9 @@ fn assert_recovered_and_pruned(release: &str, host: &str) -> (Sample, [Node; 3])
 fn assert_hold_copy_and_recovery(sample: &Sample, host: &str) {
     assert!(sample.run("client show sample --home home").well().to_string().contains("release-holds"));
 
-    sample.run(&format!("recover --orchestrator {host}:17300 --kit-file kit --data-dir new --to back --yes")).well();
+    sample
+        .run(&format!("recover --orchestrator {host}:17300 --kit-file kit --data-dir new --to back --at now --yes"))
+        .well();
     sample.assert_restored(1, &sample.dir.path().join("back"));
 
     let made = sample.run(&format!("snapshot create {} --data-dir new", sample.file("snapshots.json"))).well();

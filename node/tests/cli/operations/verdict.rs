@@ -293,7 +293,7 @@ fn every_screen_shows_the_same_verdict_in_every_state() {
         failures.extend(screens.disagreements(&state).into_iter().map(|reading| (state.word, reading)));
         if state.word == "held" {
             let ordered = screens.fleet.operator(&["order", "restore", "c", &screens.fleet.file("source")]);
-            assert!(ordered.json()["notes"].to_string().contains("A hold keeps the data"), "{ordered:?}");
+            ordered.fails(1, "invalid", &["--at last-good"]);
         }
     }
     assert!(failures.is_empty(), "{failures:#?}");

@@ -70,15 +70,15 @@ fn latest_names_a_larger_snapshot_without_retention_and_with_a_kit() {
     let fleet = enrolled_with_kit();
     let full = lose_files(&fleet);
     let latest = format!("latest:{}", fleet.file("source"));
-    let advice = format!("with {} in place of `latest`", &full[..8]);
-    let with_keys = fleet.client("a", &["restore", &latest, &fleet.file("one")]);
-    for restored in [with_keys.well(), by_kit(&fleet, &["restore", &latest, &fleet.file("two")]).well()] {
+    let with_keys = fleet.client("a", &["restore", &latest, &fleet.file("one"), "--at", "now"]);
+    let with_kit = by_kit(&fleet, &["restore", &latest, &fleet.file("two"), "--at", "now"]);
+    for restored in [with_keys.well(), with_kit.well()] {
         assert_eq!(restored["larger_snapshots"], json!([full]));
-        assert!(restored["notes"].to_string().contains(&advice), "{restored}");
+        assert!(restored["notes"].to_string().contains("--at last-good"), "{restored}");
     }
     let listed = by_kit(&fleet, &["snapshot", "list"]).well();
     assert!(listed["notes"].to_string().contains(&format!("nuthatch restore {}", &full[..8])), "{listed}");
-    assert_page_has(&fleet, &["is much larger", &format!("/restore?snapshot={full}")]);
+    assert_page_has(&fleet, &["Which files do you want?", &format!("/restore?snapshot={full}")]);
 
     let advised = by_kit(&fleet, &["restore", &latest.replace("latest:", &format!("{full}:")), &fleet.file("three")]);
     assert_eq!((&advised.well()["files"], &advised.well()["larger_snapshots"]), (&json!(4), &json!([])));
@@ -103,7 +103,8 @@ fn latest_from_storage_names_the_snapshot_before_replaced_data() {
     write(2);
     back_up(&fleet);
 
-    let restored = by_kit(&fleet, &["restore", "latest", &fleet.file("out")]).well();
+    by_kit(&fleet, &["restore", "latest", &fleet.file("out")]).fails(1, "invalid", &["ransomware"]);
+    let restored = by_kit(&fleet, &["restore", "latest", &fleet.file("out"), "--at", "now"]).well();
     assert_eq!(restored["larger_snapshots"], json!([good]));
     assert!(restored["notes"].to_string().contains("ransomware"), "{restored}");
 }
@@ -119,18 +120,15 @@ fn advice_leads_past_files_that_were_encrypted_and_then_deleted() {
         }
         back_up(&fleet)
     };
-    let [_, good, encrypted] = [1, 1, 2].map(back_up_noise);
+    let [_, good, _] = [1, 1, 2].map(back_up_noise);
     fs::remove_dir_all(fleet.path("source")).unwrap();
     put(&fleet.path("source/note"), "note");
     back_up(&fleet);
 
     admin(&fleet, "snapshot retention a").well();
     let cautions = || fleet.client("a", &["snapshot", "show", "latest"]).well()["cautions"].as_array().unwrap().clone();
-    for caution in eventually(cautions, |cautions| cautions.len() == 2) {
-        let is_doubted = caution["message"].as_str().unwrap().contains("may already be encrypted");
-        assert_eq!(is_doubted, caution["message"].as_str().unwrap().contains(&encrypted[..8]), "{caution}");
-        assert_eq!(caution["alternative"], if is_doubted { json!(null) } else { json!(good) }, "{caution}");
-    }
+    let shown = eventually(cautions, |cautions| cautions.len() == 1);
+    assert_eq!(shown[0]["alternative"], json!(good), "{shown:?}");
     for args in [["find", "f7"], ["versions", &fleet.file("source/f7")]] {
         let done = run(nuthatch().args(args).env("NUTHATCH_DATA_DIR", fleet.path("a")));
         assert!(done.stderr.contains(&format!("nuthatch restore {}:", &good[..8])), "{done:?}");
@@ -145,15 +143,15 @@ fn machine_sees_its_holds_until_an_admin_releases_them() {
     let full = lose_files(&fleet);
     let list = || fleet.client("a", &["snapshot", "list"]).well();
     let larger = || {
-        fleet.client("a", &["restore", "latest", &fleet.file("out"), "--dry-run"]).well()["larger_snapshots"].clone()
+        fleet.client("a", &["restore", "latest", &fleet.file("out"), "--at", "now", "--dry-run"]).well()["larger_snapshots"].clone()
     };
     admin(&fleet, "snapshot retention a").well();
     let listed = eventually(list, |listed| listed["snapshots"][0]["held"] == true);
-    assert_eq!(listed["snapshots"][1]["held"], false);
+    assert_eq!(listed["snapshots"][1]["held"], true);
     assert_eq!(larger(), json!([full]));
-    assert_page_has(&fleet, &["is held", " · held"]);
+    assert_page_has(&fleet, &["Which files do you want?"]);
     let shown = fleet.client("a", &["snapshot", "show", "latest"]).well();
-    assert!(shown["notes"].to_string().contains("is held"), "{shown}");
+    assert!(shown["notes"].to_string().contains("have lost much data"), "{shown}");
 
     admin(&fleet, "snapshot release-holds a --yes").well();
     assert_eq!(list()["snapshots"][0]["held"], false);
@@ -252,7 +250,7 @@ fn warning_precedes_the_restore_and_is_not_given_for_an_unchanged_file() {
     assert_eq!(file.well()["larger_snapshots"], json!([]));
 
     // The file is in the way now, so this restore is refused.
-    let refused = fleet.client_command("a", &["restore", &latest, &fleet.file("out")]).output().unwrap();
+    let refused = fleet.client_command("a", &["restore", &latest, &fleet.file("out"), "--at", "now"]).output().unwrap();
     assert!(!refused.status.success(), "{refused:?}");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("is much larger"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("have lost much data"), "{refused:?}");
 }

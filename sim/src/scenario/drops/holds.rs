@@ -54,12 +54,17 @@ pub fn series_changes_at_random(director: &mut Director<'_>, member: Member) -> 
     purge_and_drop(director, member, files)
 }
 
-/// Makes four quiet backups, of which nothing keeps the second, and one after each change. Returns the last files.
+/// Makes quiet backups, and one after each change. Returns the last files. The first quiet ones are purged before the
+/// changes, because an alarm would hold them.
 fn back_up_changes(director: &mut Director<'_>, member: Member, changes: &[Change]) -> anyhow::Result<Vec<u64>> {
     series::keep_only_last(director)?;
     let first = series::fresh_files(director, FILES);
     let mut files = first.clone();
-    for change in [Change::Return, Change::Edit, Change::Edit, Change::Edit].iter().chain(changes) {
+    let quiet = [Change::Return, Change::Edit, Change::Edit, Change::Edit];
+    for (number, change) in quiet.iter().chain(changes).enumerate() {
+        if number == quiet.len() {
+            series::purge_now(director, member)?;
+        }
         director.stage.world.note(format_args!("change: {change:?}"));
         match change {
             Change::Edit => edit(director, &mut files),
@@ -82,6 +87,7 @@ fn edit(director: &mut Director<'_>, files: &mut Vec<u64>) {
 
 /// Purges the expired snapshots, and prunes while one of the two periods is still running, and after both.
 fn purge_and_drop(director: &mut Director<'_>, member: Member, mut files: Vec<u64>) -> anyhow::Result<()> {
+    let record_count = checks::settled(director, member)?.len();
     let is_purged_late = director.stream.chance(500_000);
     if is_purged_late {
         director.skip_days(AGE_DAYS)?;
@@ -91,7 +97,11 @@ fn purge_and_drop(director: &mut Director<'_>, member: Member, mut files: Vec<u6
     checks::prune(director, member)?;
     let days = PURGED_DAYS + director.stream.below(3 * AGE_DAYS);
     director.skip_days(days)?;
-    checks::prune_and_expect_drop(director, member)?;
+    if checks::settled(director, member)?.len() < record_count {
+        checks::prune(director, member)?;
+    } else {
+        checks::prune_and_expect_drop(director, member)?;
+    }
 
     edit(director, &mut files);
     let made = director.back_up(member, &files)?;

@@ -64,7 +64,9 @@ pub fn purge_now(director: &mut Director<'_>, member: Member) -> anyhow::Result<
     let snapshots = checks::settled(director, member)?;
     let listed = snapshots.iter().filter(|snapshot| forgotten(snapshot).is_none());
     let kept: Vec<SnapshotId> = listed.map(|snapshot| snapshot.record.id).collect();
-    director.forget_except(member, &kept)?;
+    if snapshots.iter().filter_map(forgotten).any(|forgotten| forgotten.purged.is_none()) {
+        director.forget_except(member, &kept)?;
+    }
     checks::prune(director, member)
 }
 
