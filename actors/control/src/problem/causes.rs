@@ -115,7 +115,7 @@ pub fn describe_cause(cause: Cause) -> (&'static str, AdviceWriter) {
             "On the machine, run `nuthatch self-test` as an administrator. Then repeat the order.".into()
         }),
         Cause::AFTER_ALARM => ("the newest files are from after an alarm", |_| {
-            "Repeat the order with `--at last-good`, or with `--at now` for the newest files.".into()
+            "Repeat the order with `--at last-good`, or with the value `now` for the newest files.".into()
         }),
         Cause::SNAPSHOT_NOT_FOUND => ("the client has no such snapshot, or several match", |client| {
             format!("{} lists its snapshots.", Cure::ListSnapshots(client))

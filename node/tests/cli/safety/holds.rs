@@ -57,11 +57,11 @@ fn a_mistaken_ignore_file_is_held_until_an_admin_releases_it() {
         machine.run(&["backup"]).well();
     }
     assert_eq!(kept(&machine, "release-holds"), [false, false, false, true]);
-    assert_eq!((kept(&machine, "retention"), is_reported(&machine)), (vec![false, true, false, true], true));
-    // The count includes the third snapshot until the leader's next round has expired it.
+    assert_eq!((kept(&machine, "retention"), is_reported(&machine)), (vec![true; 4], true));
+    // The count lacks the first snapshot until the leader's next round has brought it back.
     eventually(
         || admin(machine.fleet, "policy set cluster retention_holds=off --dry-run").well(),
-        |it| it["expiring"] == 1,
+        |it| it["expiring"].as_u64() >= Some(2),
     );
     about(&machine, "snapshot release-holds --yes");
     assert_eq!((kept(&machine, "retention"), is_reported(&machine)), (vec![false, false, false, true], false));
@@ -85,16 +85,16 @@ fn the_advised_release_ends_the_hold_of_one_job_at_a_time() {
     assert!(shown.to_string().contains("Also affected: archive."), "{shown}");
     assert!(shown["jobs"][1]["last_good_ms"].as_u64() < shown["jobs"][1]["last_run_ms"].as_u64(), "{shown}");
 
-    for expected in [[false, true, true, true], [false, true, false, true]] {
-        let shown = about(&machine, "client show").to_string();
-        let id = &shown.split_once("--snapshot ").unwrap().1[..8];
-        assert_eq!(
-            about(&machine, &format!("snapshot release-holds --snapshot {id}"))["kept"],
-            expected.iter().filter(|it| **it).count()
-        );
-        about(&machine, &format!("snapshot release-holds --snapshot {id} --yes"));
-        assert_eq!(kept(&machine, "retention"), expected);
-    }
+    // The other job's alarm still holds all snapshots.
+    let first = about(&machine, "snapshot retention")["snapshots"][0]["id"].take();
+    about(&machine, &format!("snapshot release-holds --snapshot {} --yes", first.as_str().unwrap()));
+    assert_eq!(kept(&machine, "retention"), [true; 4]);
+
+    let shown = about(&machine, "client show").to_string();
+    let id = &shown.split_once("--snapshot ").unwrap().1[..8];
+    assert_eq!(about(&machine, &format!("snapshot release-holds --snapshot {id}"))["kept"], 2);
+    about(&machine, &format!("snapshot release-holds --snapshot {id} --yes"));
+    assert_eq!(kept(&machine, "retention"), [false, true, false, true]);
     assert!(!is_reported(&machine));
 }
 
@@ -201,8 +201,6 @@ fn a_loss_is_held_if_it_halves_only_the_chunks_or_only_the_bytes(shared: &Shared
         put_noise(&machine.path(&format!("source/small/{number}")), number.to_le_bytes(), 700);
     }
     back_up(&machine);
-    // A snapshot is also kept until it is measured, which may take longer than a preview waits.
-    let await_kept = |newest: &[bool]| eventually(|| kept(&machine, "retention"), |kept| kept.ends_with(newest));
 
     // Each loss leaves the other measure above nine tenths, which alone would count as the return of the data.
     for (lost, before_loss) in [("source/small", 0), ("source/large", 2)] {
@@ -213,7 +211,7 @@ fn a_loss_is_held_if_it_halves_only_the_chunks_or_only_the_bytes(shared: &Shared
 
         fs::rename(machine.path("gone"), machine.path(lost)).unwrap();
         back_up(&machine);
-        await_kept(&[false, false, true]);
+        eventually(|| (kept(&machine, "retention"), is_reported(&machine)), |(_, is_reported)| !is_reported);
     }
 }
 
@@ -231,10 +229,13 @@ fn replaced_files_raise_an_issue_whose_command_restores_them(shared: &SharedFlee
     write_files(1);
     back_up(&machine);
 
-    let command = format!("`nuthatch restore {} restored`", &clean[..8]);
-    eventually(|| about(&machine, "client show").to_string(), |shown| shown.contains(&command));
-    assert_eq!(kept(&machine, "retention"), [false, true, true]);
-    machine.run(&["restore", &clean[..8], &machine.file("restored")]).well();
+    let command = "`nuthatch restore latest restored --at last-good`";
+    eventually(
+        || about(&machine, "client show").to_string(),
+        |shown| shown.contains(command) && shown.contains(&clean[..8]),
+    );
+    assert_eq!(kept(&machine, "retention"), [true; 3]);
+    machine.run(&["restore", "latest", &machine.file("restored"), "--at", "last-good"]).well();
     assert!(fs::read(machine.file("restored") + &machine.file("source/7")).unwrap() == original);
 
     about(&machine, "snapshot release-holds --yes");

@@ -46,15 +46,11 @@ fn follow_refusal(fleet: &Fleet, state: &str) {
 
     let (_, command) = result["warnings"][0].as_str().unwrap().rsplit_once(": nuthatch ").unwrap();
     admin(fleet, command).well();
-    // The advised release is a preview, which names the jobs that it affects.
-    if state == "held" {
-        admin(fleet, &format!("{command} --yes")).well();
-    }
 }
 
 #[test]
 #[ignore = "variation"]
-fn held_snapshot_is_rewritten_after_its_hold_is_released() {
+fn held_snapshot_is_rewritten_and_is_not_erased_without_a_replacement() {
     let fleet = &fleet_with_secret();
     admin(fleet, "policy set cluster keep_last=5").well();
     put(&fleet.path("source/diary"), "stays");
@@ -71,7 +67,6 @@ fn held_snapshot_is_rewritten_after_its_hold_is_released() {
     admin(fleet, &format!("snapshot erase --client a {newest} {held} --now --yes")).fails(1, "invalid", &["is held"]);
     assert_eq!(listed(fleet).len(), 2);
 
-    follow_refusal(fleet, "held");
     assert_eq!(rewrite(fleet).well()["rewritten"], 1);
 }
 
