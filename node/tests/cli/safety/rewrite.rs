@@ -109,7 +109,7 @@ fn a_reader_of_the_storage_tells_a_rewrite_from_ransomware() {
         let storage = fleet.file("storage/objects/buckets/bucket/fleet");
         let done = fleet.client("a", &["snapshot", "list", "--from-storage", &storage]);
         assert_eq!(done.code, 0, "{done:?}");
-        format!("{done:?}").contains("stored anew")
+        format!("{done:?}").contains("Files may be missing")
     };
     write_files(1);
     admin(fleet, &format!("policy set client:a --job docs schedule=manual sources={}", source.display())).well();
