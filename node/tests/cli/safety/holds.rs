@@ -69,7 +69,7 @@ fn a_mistaken_ignore_file_is_held_until_an_admin_releases_it() {
 
 #[test]
 #[ignore = "variation"]
-fn the_advised_release_ends_the_hold_of_one_job_at_a_time() {
+fn the_advised_release_ends_the_alarms_of_two_jobs() {
     let shared = SharedFleet::start();
     let machine = machine(&shared, &["source"]);
     machine.set_policy(&["--job", "archive", &format!("sources={}", machine.file("archive"))]);
@@ -85,15 +85,9 @@ fn the_advised_release_ends_the_hold_of_one_job_at_a_time() {
     assert!(shown.to_string().contains("Also affected: archive."), "{shown}");
     assert!(shown["jobs"][1]["last_good_ms"].as_u64() < shown["jobs"][1]["last_run_ms"].as_u64(), "{shown}");
 
-    // The other job's alarm still holds all snapshots.
-    let first = about(&machine, "snapshot retention")["snapshots"][0]["id"].take();
-    about(&machine, &format!("snapshot release-holds --snapshot {} --yes", first.as_str().unwrap()));
-    assert_eq!(kept(&machine, "retention"), [true; 4]);
-
-    let shown = about(&machine, "client show").to_string();
-    let id = &shown.split_once("--snapshot ").unwrap().1[..8];
-    assert_eq!(about(&machine, &format!("snapshot release-holds --snapshot {id}"))["kept"], 2);
-    about(&machine, &format!("snapshot release-holds --snapshot {id} --yes"));
+    assert!(!shown.to_string().contains("--snapshot "), "{shown}");
+    assert_eq!(about(&machine, "snapshot release-holds")["kept"], 2);
+    about(&machine, "snapshot release-holds --yes");
     assert_eq!(kept(&machine, "retention"), [false, true, false, true]);
     assert!(!is_reported(&machine));
 }
