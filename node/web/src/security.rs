@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use actors_operator::{act_for, acting_person};
 use askama::Template;
 use axum::{
     extract::{Request, State},
@@ -239,7 +240,7 @@ pub(super) async fn run_page(
     } else {
         // A handler is dropped with its connection, which a proxy may cut. A change must not stop halfway.
         #[allow(clippy::disallowed_methods, reason = "the task must outlive this future, so no group may own it")]
-        let change = tokio::spawn(next.run(request));
+        let change = tokio::spawn(act_for(acting_person(), next.run(request)));
         change.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
     };
     match response.extensions_mut().remove::<PageError>() {

@@ -27,6 +27,8 @@ fn one_button_locks_a_machine_out_and_its_line_brings_back_the_good_state() {
     fleet.enroll("desk", &token).well();
     fleet.typing("private", &["enroll", "--name", "private", "--no-escrow"], &token).well();
     put_small_files(&fleet.path("source/photos"), 1);
+    // An empty source would count as a missing disk, which is no alarm.
+    put(&fleet.path("source/note"), "stays");
     fleet.client("desk", &["backup"]).well();
     std::fs::rename(fleet.path("source/photos"), fleet.path("photos")).unwrap();
     fleet.client("desk", &["backup"]).well();
