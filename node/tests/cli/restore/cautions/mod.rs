@@ -180,7 +180,7 @@ fn every_command_and_page_shows_every_caution_from_every_source() {
     // Ransomware replaces every file.
     fs::remove_file(&foreign).unwrap();
     machine.write_files(2);
-    let encrypted = machine.back_up_and_copy();
+    machine.back_up_and_copy();
     admin(machine.fleet(), "snapshot retention a").well();
     eventually(|| machine.fleet().client("a", &["snapshots"]).json(), |listed| listed["snapshots"][2]["held"] == true);
     machine.expect(&[Keys, Kit, Agent, Copy], &Expected::loss(&["held"], &newest));
@@ -196,20 +196,17 @@ fn every_command_and_page_shows_every_caution_from_every_source() {
     }
     put(&machine.file(0), "");
     machine.back_up_and_copy();
-    machine.expect(&[Keys, Kit, Copy], &Expected::loss(&["replaced"], &newest));
-    machine.expect(&[Storage, StorageByKit], &Expected::loss(&["shrank", "replaced"], &encrypted));
+    machine.expect(&[Keys, Kit, Copy], &Expected::default());
+    machine.expect(&[Storage, StorageByKit], &Expected::loss(&["replaced"], &newest));
 
     // A replacement takes over with a new kit, and backs up.
     let fleet = machine.fleet();
     let words = fs::read_to_string(fleet.path("kit")).unwrap();
-    let recovered = recover(fleet, "new", &words, &["--new-kit", "--yes", "--to", &fleet.file("recovered")]).well();
-    assert_eq!(recovered["cautions"][0]["alternative"], newest, "{recovered}");
+    recover(fleet, "new", &words, &["--new-kit", "--yes", "--to", &fleet.file("recovered")]).well();
     fleet.client("new", &["backup"]).well();
-    let kinds = &["newer_unreadable", "shrank", "replaced"];
-    machine.expect(
-        &[StorageByKit],
-        &Expected { exit_of_latest: 1, is_damaged: true, ..Expected::loss(kinds, &encrypted) },
-    );
+    let kinds = &["newer_unreadable", "replaced"];
+    machine
+        .expect(&[StorageByKit], &Expected { exit_of_latest: 1, is_damaged: true, ..Expected::loss(kinds, &newest) });
 
     assert!(machine.faults.is_empty(), "{}", machine.faults.join("\n\n"));
 }

@@ -85,7 +85,7 @@ impl<'a> Expected<'a> {
     }
 
     fn is_named_in(&self, text: &str) -> bool {
-        self.alternative.is_none_or(|id| text.contains(&format!("Snapshot {} from", &id[..8])))
+        self.alternative.is_none_or(|id| text.contains(&format!("after snapshot {} from", &id[..8])))
     }
 }
 
@@ -121,6 +121,9 @@ fn command_fault(machine: &Machine, source: Source, expected: &Expected<'_>, lin
     let words: Vec<String> =
         line.split(' ').map(|word| if word == "OUT" { out.clone() } else { with_paths(machine, word) }).collect();
     let mut command = machine.command(source, &Vec::from_iter(words.iter().map(String::as_str)));
+    if expected.alternative.is_some() && matches!(words[0].as_str(), "restore" | "dump") {
+        command.args(["--at", "now"]);
+    }
     // `ls` has no final JSON object, so it stands for the text output.
     let is_text = words[0] == "ls";
     if !is_text {
@@ -156,7 +159,12 @@ fn mount_fault(machine: &Machine, source: Source, expected: &Expected<'_>) -> Op
 
 fn page_faults(machine: &Machine, source: Source, expected: &Expected<'_>) -> Vec<String> {
     let web = Web::start_my_backups(machine.command(source, &["web", "--json"]));
-    let latest = web.get("/restore").between("data-snapshot=\"", "\"").to_owned();
+    let first = web.get("/restore");
+    // After an alarm, the first page asks, and its last answer is the newest snapshot.
+    let latest = match first.body.split_once("id=\"which-files\"") {
+        Some((_, answers)) => answers.rsplit_once("restore?snapshot=").unwrap().1[..64].to_owned(),
+        None => first.between("data-snapshot=\"", "\"").to_owned(),
+    };
     let mut pages =
         PAGES.map(|page| (page, web.get(&with_paths(machine, &page.replace("LATEST", &latest))).body)).to_vec();
 

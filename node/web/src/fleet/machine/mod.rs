@@ -349,6 +349,7 @@ pub(super) async fn show(
         || machine.health.restoring.is_some()
         || orders.iter().any(|order| order.is_awaited);
 
+    let may_be_attacked = !client.revoked && has_earlier_good_state(&snapshots);
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_at()));
     let storage = full_storage(&fleet, &machine.health, snapshots.first()).await;
     let job_names = has_named_job(&snapshots).then(|| JobNames::of_client(client));
@@ -375,7 +376,7 @@ pub(super) async fn show(
             .map(|passed| (RelativeTime::new(passed.at, now), check::scope_text(passed)))
             .collect(),
         pause_dates: pause_dates(now),
-        may_be_attacked: !client.revoked && has_earlier_good_state(&snapshots),
+        may_be_attacked,
         held: snapshots
             .iter()
             .filter(|snapshot| snapshot.is_before_loss())
