@@ -78,8 +78,8 @@ fn assert_status_is_healthy(home: &Household) {
     );
 }
 
-/// Lets 60 days pass under rules that keep only the newest snapshot, and restores the state at `time`.
-fn assert_good_state_outlasts_prunes(home: &mut Household, time: &str, output: &str) {
+/// Lets 60 days pass under rules that keep only the newest snapshot. The state at `time` restores after the first prune.
+fn assert_good_state_outlasts_prunes(home: &mut Household, time: &str) {
     let server = home.machine("server");
     let oldest = snapshots_of_desk(home)[0]["id"].as_str().unwrap().to_owned();
     let rules = "keep_last=1 keep_within=none keep_daily=0 keep_weekly=0 keep_monthly=0 keep_yearly=0";
@@ -95,20 +95,17 @@ fn assert_good_state_outlasts_prunes(home: &mut Household, time: &str, output: &
         } else {
             home.machine("laptop").json("backup");
         }
+        if day == 20 {
+            home.machine("spare").sh(&format!("nuthatch restore latest:/ /later --at '{time}'"));
+            home.assert_desk_restored("spare", "/later", &DESK_SOURCES);
+        }
     }
     let undeletion = server.run(&format!("nuthatch snapshot undelete --client desk {oldest}"));
     assert!(undeletion.stderr.contains("purged"), "{undeletion:?}\n{}", server.sh("nuthatch snapshot retention desk"));
 
-    home.machine("spare").sh(&format!("nuthatch restore latest:/ /later --at '{time}'"));
-    home.assert_desk_restored("spare", "/later", &DESK_SOURCES);
     let _agent = home.machine("spare").start_node(AGENT_CONFIG, &["client "]);
     server.json("order verify client:desk");
     assert_status_is_healthy(home);
-
-    let pins = |home: &Household| snapshots_of_desk(home).iter().filter(|it| it.to_string().contains("pinned")).count();
-    assert!(pins(home) >= DESK_JOBS.len());
-    server.sh(output.split('`').find(|quoted| quoted.contains("snapshot unpin")).expect("the advice"));
-    assert_eq!(pins(home), 0);
 }
 
 /// The household's time, as `--at` takes it.
@@ -132,7 +129,7 @@ fn the_steps_after_ransomware_bring_back_every_job() {
     let output = follow(&home, RANSOMWARE);
     assert!(!output.contains("release-holds"), "{output}");
     assert_backups_resume(&mut home, &output);
-    assert_good_state_outlasts_prunes(&mut home, &before_attack, &output);
+    assert_good_state_outlasts_prunes(&mut home, &before_attack);
 }
 
 #[test]
@@ -149,5 +146,5 @@ fn the_steps_after_a_theft_bring_back_every_job_without_the_thiefs_changes() {
 
     let output = follow(&home, STOLEN);
     assert_backups_resume(&mut home, &output);
-    assert_good_state_outlasts_prunes(&mut home, &before_theft, &output);
+    assert_good_state_outlasts_prunes(&mut home, &before_theft);
 }

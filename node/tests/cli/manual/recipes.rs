@@ -45,7 +45,8 @@ const RECIPES: [(&str, &str); 6] = [
     ("A replaced server", ""),
     (
         "A fire",
-        "spare$ nuthatch snapshot create /home/ada\nyou$ nuthatch storage copy run offsite\nspare$ scp new.kit friend:",
+        "spare$ nuthatch snapshot create /home/ada\nyou$ nuthatch storage copy run offsite\n\
+         spare$ rm new.kit\nspare$ nuthatch key export --output new.kit\nspare$ scp new.kit friend:",
     ),
 ];
 

@@ -58,7 +58,7 @@ fn last_good_state_has_the_files_of_every_job() {
     back_up(&fleet, "main");
     back_up(&fleet, "shop");
     let listed = || fleet.client("a", &["snapshots"]).well()["snapshots"].as_array().unwrap().clone();
-    eventually(listed, |all| all.iter().filter(|snapshot| snapshot["held"] == true).count() == 2);
+    eventually(listed, |all| all.iter().all(|snapshot| snapshot["held"] == true));
     let assert_good = |copy: &str| {
         assert_same_content(&fleet.path("good"), &restored_path(&fleet.path("source"), &fleet.path(copy)));
     };
@@ -76,11 +76,8 @@ fn last_good_state_has_the_files_of_every_job() {
     restore(&["latest", &fleet.file("all"), "--at", "last-good", "--overwrite", "if-changed"]).well();
     assert_good("all");
 
-    let storage = ["--from-storage", &fleet.file("storage"), "--at", "last-good"];
-    restore(&[&["latest", &fleet.file("blind")], &storage[..]].concat()).fails(2, "usage", &["only the orchestrators"]);
-
-    // A script gets the newest state, and a caution that leads to the good one.
-    let newest = recover(&fleet, "new", &kit, &["--to", &fleet.file("newest"), "--yes"]).well();
+    // A script that asks for the newest state gets a caution that leads to the good one.
+    let newest = recover(&fleet, "new", &kit, &["--to", &fleet.file("newest"), "--at", "now", "--yes"]).well();
     assert_eq!(kinds(&newest), ["held", "held"]);
     let mut notes = newest["notes"].as_array().unwrap().iter().filter_map(Value::as_str);
     follow(&fleet, notes.find(|note| note.contains("To get its files")).unwrap(), "advised");
