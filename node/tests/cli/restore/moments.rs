@@ -104,7 +104,7 @@ fn last_good_state_has_the_files_of_every_job() {
     assert_eq!(recover_at(&["--at", "last-good"]).code, 3);
     fs::remove_file(&shop).unwrap();
     recover_at(&["--at", "0s"]).fails(1, "invalid", &["another moment"]);
-    assert_eq!(kinds(&recover_at(&["--at", "last-good"]).well()), [""; 0]);
+    assert_eq!(kinds(&recover_at(&["--at", "last-good"]).well()), ["last_good"]);
     assert_good("back");
     recover_at(&["--at", "2001-01-01"]).fails(1, "not_found", &["no snapshot from that moment"]);
 }
