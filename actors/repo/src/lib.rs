@@ -19,7 +19,7 @@
 //! - `spool` keeps what a run has downloaded, `window` chooses the number of transfers in both directions, and
 //!   `objects/uplink` and `upload_slots` fit uploads to a slow link.
 //! - `view` presents a snapshot as a read-only file system. In it, `frontier` and `tree_packs` read directories ahead,
-//!   and `downloads` plans file data by pack. `sizes` measures a snapshot's directories.
+//!   and `downloads` plans file data by pack. `merged` joins the layers of a state. `sizes` measures directories.
 //! - `last_state` assigns each path of a lost machine, or of a folder that several jobs hold, to one snapshot.
 //! - `own_files` filters a snapshot for a local user, or for the folders that root has granted to a household's page
 //!   (`client::folder_grant`).
@@ -145,7 +145,7 @@ pub use view::{
     prefetch::PrefetchingWalk,
     snapshot::{Snapshot, load_snapshot, load_snapshots},
     spelling::stored_spelling,
-    trees::{DirectoryStream, TreeReader},
+    trees::{DirectoryStream, MergedNodes, TreeReader},
     walk::{SnapshotWalk, WalkEvent},
 };
 pub use wildcard::{SourceWildcard, WildcardExpansion};

@@ -13,6 +13,7 @@ use crate::{
     sizes::{DirectorySize, DirectorySizer},
     view::{
         SnapshotView,
+        snapshot::Snapshot,
         walk::{SnapshotWalk, WalkEvent},
     },
 };
@@ -40,37 +41,40 @@ pub async fn ls(
     run: ListRun,
     visit: &mut (dyn FnMut(&Path, &Entry) -> bool + Send),
 ) -> Result<(), RepoError> {
-    ls_with_sizes(context, run, &mut DirectorySizer::with_budget(0), &mut |path, entry, _| visit(path, entry)).await
+    let view = SnapshotView::new(context.clone(), run.segments);
+    let snapshot = view.open_snapshot(run.snapshot).await?;
+    let sizes = &mut DirectorySizer::with_budget(0);
+    ls_with_sizes(&view, &snapshot, &run.path, run.recursive, sizes, &mut |path, entry, _| visit(path, entry)).await
 }
 
-/// Like [`ls`], and measures each directory as far as `sizes` allows.
+/// Like [`ls`] for an open snapshot, and measures each directory as far as `sizes` allows.
 #[env::boxed]
 pub async fn ls_with_sizes(
-    context: &RepoContext,
-    run: ListRun,
+    view: &SnapshotView,
+    snapshot: &Snapshot,
+    start: &Path,
+    is_recursive: bool,
     sizes: &mut DirectorySizer,
     visit: &mut MeasuredVisitor<'_>,
 ) -> Result<(), RepoError> {
-    let view = SnapshotView::new(context.clone(), run.segments);
-    let snapshot = view.open_snapshot(run.snapshot).await?;
-    let content = match view.entry_unless_root(&snapshot, &run.path).await? {
+    let content = match view.entry_unless_root(snapshot, start).await? {
         // The path is the root, which has no entry unless it was itself a source.
         None => snapshot.manifest.root_directory(),
         Some(Entry { what: EntryContent::Directory { content }, .. }) => content,
         Some(entry) => {
-            visit(&run.path, &entry, None);
+            visit(start, &entry, None);
             return Ok(());
         }
     };
-    let mut walk = SnapshotWalk::new(run.path, content);
+    let mut walk = SnapshotWalk::new(start.into(), content);
     let mut first_damage = None;
     while let Some(event) = walk.next(&view.trees).await? {
         let should_continue = match event {
             WalkEvent::Enter(path, entry) => {
-                if !run.recursive {
+                if !is_recursive {
                     walk.skip_directory();
                 }
-                let size = sizes.size_of_directory(&view, &entry).await?;
+                let size = sizes.size_of_directory(view, &entry).await?;
                 visit(&path, &entry, size)
             }
             WalkEvent::NonDirectory(path, entry) => visit(&path, &entry, None),

@@ -53,6 +53,11 @@ impl PathRegion {
         self.contains(path) || self.has_border_below(path)
     }
 
+    /// Whether a layer with this region answers for a path, because it has it, or because no layer has `supplied` it.
+    pub fn answers_for(&self, path: &Path, supplied: &Self) -> bool {
+        self.contains(path) || !supplied.contains(path)
+    }
+
     /// The paths at which the set begins.
     pub fn roots(&self) -> impl Iterator<Item = &Path> {
         self.borders.iter().filter(|(_, is_inside)| **is_inside).map(|(path, _)| path.as_path())

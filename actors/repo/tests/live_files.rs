@@ -52,9 +52,9 @@ async fn large_busy_file_is_read_once_and_its_restore_warns() {
     world.files.on_call(move |_, _| files.change("/src/database", |metadata| metadata.mtime.secs += 1));
     assert_eq!(world.backup(&["/src"]).await.problems.count, 1);
     assert_eq!(world.files.opens(), 2);
-    let torn = world.restore(Some("/src"), "/all").await.unwrap().torn_files;
-    assert_eq!(torn, [std::path::PathBuf::from("/src/database")]);
-    assert!(world.restore(Some("/src/quiet"), "/part").await.unwrap().torn_files.is_empty());
+    let torn = world.restore(Some("/src"), "/all").await.unwrap().flaws.torn.paths;
+    assert_eq!(torn, ["/src/database"]);
+    assert_eq!(world.restore(Some("/src/quiet"), "/part").await.unwrap().flaws.count, 0);
 }
 
 #[tokio::test]

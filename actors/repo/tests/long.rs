@@ -75,8 +75,13 @@ impl<I: Iterator<Item = (String, Vec<u8>)> + Send> EntrySource for Entries<I> {
 }
 
 fn import() -> BackupStream {
-    let origin =
-        ImportOrigin { taken_at: UnixMillis(1000), name: "a test".into(), series: "test".into(), is_pinned: false };
+    let origin = ImportOrigin {
+        taken_at: UnixMillis(1000),
+        is_dated_by_contents: false,
+        name: "a test".into(),
+        series: "test".into(),
+        is_pinned: false,
+    };
     BackupStream::import(origin, Box::new(Entries(imported_files(), Cursor::default())))
 }
 

@@ -3,14 +3,15 @@
 use std::path::Path;
 
 use protocol::format::tree::Entry;
-use repo::{AddedData, BackupRules, BackupRun, DirectorySize, DirectorySizer, ListRun, SnapshotView};
+use repo::{AddedData, BackupRules, BackupRun, DirectorySize, DirectorySizer, SnapshotView};
 
 use crate::support::{World, noise};
 
 /// The directories below `path` in the newest snapshot, each with its size.
 async fn measured(world: &World, path: &str, mut sizes: DirectorySizer) -> Vec<(String, Option<DirectorySize>)> {
     let snapshot = world.history.last().unwrap().commit_facts.object;
-    let job = ListRun { snapshot, segments: world.segments(), path: path.into(), recursive: true };
+    let view = SnapshotView::new(world.context.clone(), world.segments());
+    let snapshot = view.open_snapshot(snapshot).await.unwrap();
     let mut found = Vec::new();
     let mut visit = |path: &Path, entry: &Entry, size| {
         if entry.contents().next().is_none() {
@@ -18,7 +19,7 @@ async fn measured(world: &World, path: &str, mut sizes: DirectorySizer) -> Vec<(
         }
         true
     };
-    repo::ls_with_sizes(&world.context, job, &mut sizes, &mut visit).await.unwrap();
+    repo::ls_with_sizes(&view, &snapshot, Path::new(path), true, &mut sizes, &mut visit).await.unwrap();
     found
 }
 

@@ -3,10 +3,7 @@
 //! The files here have SQLite's magic numbers, and are filled with one byte, their generation. A database and its
 //! journal belong together if they have the same generation.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 use protocol::system::System;
 use repo::{BackupOutcome, BackupRules, BackupRun, FileProblems, RunProgress};
@@ -92,7 +89,7 @@ fn make_recent(files: &MemoryFiles, path: &str) {
 /// Restores the last snapshot, and returns the generations of the database and of a journal, if there is one.
 async fn restored(world: &World, journal: &str) -> (u8, Option<u8>) {
     let outcome = world.restore(Some("/src"), "/out/src").await.unwrap();
-    assert_eq!(outcome.torn_files, [] as [PathBuf; 0]);
+    assert_eq!(outcome.flaws.count, 0);
     let journal = format!("/out{journal}");
     let has_journal = world.files.metadata(Path::new(&journal)).is_ok();
     (generation(&world.files, "/out/src/app"), has_journal.then(|| generation(&world.files, &journal)))
@@ -153,8 +150,8 @@ async fn database_that_stays_inconsistent_is_reported_by_backup_and_restore() {
         world.files.when_read(DATABASE, u32::MAX, Happening::Runs(reset));
         assert_reported(&world.backup(SOURCE).await);
         let restored = world.restore(Some("/src"), "/out").await.unwrap();
-        assert_eq!(restored.torn_files, [PathBuf::from(DATABASE)]);
-        assert_eq!(restored.backup_problems, 1);
+        assert_eq!(restored.flaws.torn.paths, [DATABASE]);
+        assert_eq!(restored.flaws.count, 1);
     }
 }
 

@@ -1,4 +1,6 @@
 //! The directories above the snapshots: `ids/ID`, `snapshots/TIME` and the links named `latest`.
+//!
+//! If several snapshots make up the machine, `latest` leads to `ids/ID+ID`, which merges them and is not listed.
 
 use std::{
     collections::BTreeMap,
@@ -6,11 +8,12 @@ use std::{
     time::Duration,
 };
 
-use actors_client::snapshots::{ListedSnapshot, SnapshotListing};
+use actors_client::snapshots::{ListedSnapshot, MachineTree, SnapshotListing};
 use actors_net::tasks::TaskGroup;
+use control::snapshots::{SnapshotCaution, SnapshotRef};
 use env::Clock;
 use jiff::{Timestamp, tz::TimeZone};
-use node_session::reader::ReaderSession;
+use node_session::{error::CliError, reader::ReaderSession};
 use protocol::{
     codec::blob::Blob,
     format::tree::{Directory, Entry, EntryContent},
@@ -50,12 +53,16 @@ struct SnapshotNames {
     ids: BTreeMap<String, usize>,
     times: BTreeMap<String, usize>,
     latest: Option<usize>,
+    /// The merged trees that `latest` has meant. Programs may still use the earlier ones.
+    merged: BTreeMap<String, Arc<MachineTree>>,
+    /// The name of the one that it means now.
+    merged_latest: Option<String>,
 }
 
 impl MountLayout {
     /// Lists the snapshots. The session shows their cautions, now and whenever a new snapshot has further ones.
     pub async fn open(session: Arc<ReaderSession>) -> Result<Self, RepoError> {
-        let names = Arc::new(Mutex::new(Arc::new(SnapshotNames::list(&session).await?)));
+        let names = Arc::new(Mutex::new(Arc::new(SnapshotNames::list(&session, None).await?)));
         let clock = session.env().clock.clone();
         // The first listing always refreshes, so that a snapshot made right after mounting appears at once.
         Ok(Self { session, clock, names, refreshed_at: Arc::default(), tasks: TaskGroup::new() })
@@ -105,7 +112,8 @@ impl MountLayout {
         let clock = self.clock.clone();
         let names = self.names.clone();
         self.tasks.spawn(async move {
-            match Box::pin(SnapshotNames::list(&session)).await {
+            let previous = lock(&names).clone();
+            match Box::pin(SnapshotNames::list(&session, Some(&previous))).await {
                 Ok(listed) => *lock(&names) = Arc::new(listed),
                 Err(error) => tracing::warn!("cannot check for new snapshots: {}", error.full_message()),
             }
@@ -119,9 +127,38 @@ impl MountLayout {
 }
 
 impl SnapshotNames {
-    async fn list(session: &ReaderSession) -> Result<Self, RepoError> {
+    async fn list(session: &ReaderSession, previous: Option<&Self>) -> Result<Self, RepoError> {
         let (listing, latest) = session.list_with_latest().await?;
-        Ok(Self::new(listing, latest))
+        let mut names = Self::new(listing, latest);
+        names.merged = previous.map(|previous| previous.merged.clone()).unwrap_or_default();
+        match previous {
+            _ if latest.is_none() => {}
+            Some(previous) if previous.ids == names.ids && !session.cautions.is_incomplete() => {
+                names.merged_latest.clone_from(&previous.merged_latest);
+            }
+            // The single snapshots must stay available.
+            _ => {
+                if let Err(error) = Box::pin(names.merge_latest(session)).await {
+                    session.cautions.show(&SnapshotCaution::PartUnreadable(error.message));
+                }
+            }
+        }
+        Ok(names)
+    }
+
+    async fn merge_latest(&mut self, session: &ReaderSession) -> Result<(), CliError> {
+        let (selection, state) = session.catalog.select_state(&SnapshotRef::Latest.into(), &[]).await?;
+        for caution in selection.cautions.iter().filter(|caution| caution.is_incomplete()) {
+            session.cautions.show(caution);
+        }
+        if state.layers.len() > 1 {
+            let name = Vec::from_iter(state.layers.iter().map(|layer| layer.record.id.short())).join("+");
+            // A name has at most 255 bytes.
+            let name = if name.len() > 255 { blake3::hash(name.as_bytes()).to_string() + "+" } else { name };
+            self.merged.insert(name.clone(), Arc::new(session.tree_of(state).await?));
+            self.merged_latest = Some(name);
+        }
+        Ok(())
     }
 
     fn new(listing: SnapshotListing, latest: Option<SnapshotId>) -> Self {
@@ -138,7 +175,7 @@ impl SnapshotNames {
             times.insert(time, position);
         }
         let latest = listing.iter().position(|snapshot| Some(snapshot.record.id) == latest);
-        Self { listing, ids, times, latest }
+        Self { listing, ids, times, latest, merged: BTreeMap::new(), merged_latest: None }
     }
 
     fn child(&self, parent: &Arc<MountNode>, name: &str) -> Option<Arc<MountNode>> {
@@ -148,7 +185,10 @@ impl SnapshotNames {
             (MountNodeRole::MountPoint, LATEST) => self.latest_link(parent, &self.ids, &format!("{IDS_DIRECTORY}/")),
             (MountNodeRole::ByTime, LATEST) => self.latest_link(parent, &self.times, ""),
             (MountNodeRole::ByTime, _) => Some(snapshot_root(parent, name, self.by_time(name)?)),
-            (MountNodeRole::ById, _) => Some(snapshot_root(parent, name, self.by_id(name)?)),
+            (MountNodeRole::ById, _) => Some(match self.merged.get(name) {
+                Some(tree) => tree_root(parent, name, tree.clone()),
+                None => snapshot_root(parent, name, self.by_id(name)?),
+            }),
             _ => None,
         }
     }
@@ -174,7 +214,10 @@ impl SnapshotNames {
         prefix: &str,
     ) -> Option<Arc<MountNode>> {
         let (name, position) = names.iter().find(|(_, position)| Some(**position) == self.latest)?;
-        let target = format!("{prefix}{name}");
+        let target = match &self.merged_latest {
+            Some(merged) => format!("{}{IDS_DIRECTORY}/{merged}", if prefix.is_empty() { "../" } else { "" }),
+            None => format!("{prefix}{name}"),
+        };
         let key = node::child_key(parent.key, format!("{LATEST}/{target}").as_bytes());
         let what = EntryContent::Symlink { target: Blob(target.into()) };
         let entry = node::synthetic_entry(LATEST, what, self.listing.get(*position)?.record.taken_at());
@@ -192,20 +235,29 @@ fn subdirectory(parent: &Arc<MountNode>, name: &str, role: MountNodeRole) -> Arc
 /// unreadable.
 fn snapshot_root(parent: &Arc<MountNode>, name: &str, listed: &ListedSnapshot) -> Arc<MountNode> {
     let record = &listed.record;
-    let key = node::child_key(parent.key, format!("{name}/{}/{}", record.id, listed.contents.is_ok()).as_bytes());
-    let mut entry = directory_entry(name, record.taken_at());
-    let role = match &listed.contents {
-        Ok(snapshot) => {
-            let root = snapshot.manifest.root_directory();
-            if let Some(stored) = snapshot.root_if_backed_up() {
-                entry = Entry { name: entry.name, ..stored };
-            }
-            entry.what = EntryContent::Directory { content: root.clone() };
-            MountNodeRole::Stored(Arc::new(MountedSnapshot { key, record: record.clone(), root }))
+    match &listed.contents {
+        Ok(snapshot) => tree_root(parent, name, Arc::new(MachineTree::of_snapshot(record.clone(), snapshot.clone()))),
+        Err(error) => {
+            let key = node::child_key(parent.key, format!("{name}/{}/unreadable", record.id).as_bytes());
+            let entry = directory_entry(name, record.taken_at());
+            MountNode::new(key, MountNodeRole::Unreadable(error.clone()), entry, Some(parent.clone()))
         }
-        Err(error) => MountNodeRole::Unreadable(error.clone()),
-    };
-    MountNode::new(key, role, entry, Some(parent.clone()))
+    }
+}
+
+fn tree_root(parent: &Arc<MountNode>, name: &str, tree: Arc<MachineTree>) -> Arc<MountNode> {
+    let record = tree.state.snapshot();
+    let key = node::child_key(parent.key, format!("{name}/{}", record.id).as_bytes());
+    let root = tree.snapshot.manifest.root_directory();
+    let mut entry = tree.snapshot.root_if_backed_up().unwrap_or_else(|| directory_entry(name, record.taken_at()));
+    entry.name = Blob(name.into());
+    entry.what = EntryContent::Directory { content: root.clone() };
+    MountNode::new(
+        key,
+        MountNodeRole::Stored(Arc::new(MountedSnapshot { key, tree, root })),
+        entry,
+        Some(parent.clone()),
+    )
 }
 
 fn directory_entry(name: &str, time: UnixMillis) -> Entry {

@@ -8,6 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use actors_client::snapshots::MachineTree;
 use fuser::{FileAttr, FileType, INodeNo};
 use protocol::{
     codec::{self, blob::Blob},
@@ -15,7 +16,6 @@ use protocol::{
         content::Piece,
         tree::{Directory, Entry, EntryAttributes, EntryContent},
     },
-    replicated::SnapshotRecord,
     time::{FileTime, UnixMillis},
 };
 use repo::RepoError;
@@ -33,7 +33,7 @@ pub type MountNodeKey = u128;
 /// One appearance of a snapshot in the mount.
 pub struct MountedSnapshot {
     pub key: MountNodeKey,
-    pub record: SnapshotRecord,
+    pub tree: Arc<MachineTree>,
     pub root: Directory,
 }
 

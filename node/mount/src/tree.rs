@@ -3,6 +3,7 @@
 use std::{
     ffi::OsStr,
     os::unix::ffi::OsStrExt as _,
+    path::Path,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -16,8 +17,9 @@ use bytes::Bytes;
 use env::Clock;
 use fuser::Errno;
 use node_host::text::safe_path;
+use node_session::render::run_result::flaw_sentences;
 use protocol::{codec::blob::Blob, format::tree::EntryContent};
-use repo::{ChunkCache, RepoError, SnapshotFileReader, SnapshotView};
+use repo::{ChunkCache, PathProblem, RepoError, SnapshotFileReader, SnapshotView};
 use tokio::sync::mpsc;
 
 use super::{
@@ -134,6 +136,9 @@ impl MountTree {
         match (&parent.role, &parent.entry.what) {
             (MountNodeRole::Stored(snapshot), EntryContent::Directory { content }) => {
                 let view = self.view(parent).await?;
+                if after.is_none() {
+                    self.warn_of_flaws(parent, &view).await;
+                }
                 let page = view.list_page(content.clone(), after, PAGE_ENTRIES).await;
                 let page = page.map_err(|error| self.record_failure(parent, &error))?;
                 if let Some(error) = &page.damage {
@@ -184,7 +189,7 @@ impl MountTree {
         if node.allocated_bytes.get().is_none()
             && let MountNodeRole::Stored(snapshot) = &node.role
             && let EntryContent::File { content, .. } = &node.entry.what
-            && let Ok(view) = self.catalog.view(&snapshot.record).await
+            && let Ok(view) = snapshot.tree.view(&self.catalog).await
             && let Ok(bytes) =
                 SnapshotFileReader::new(view, self.cache.clone(), content.clone()).allocated_bytes().await
         {
@@ -199,6 +204,7 @@ impl MountTree {
             return Ok(reader);
         }
         let view = self.view(node).await?;
+        self.warn_of_flaws(node, &view).await;
         if is_start {
             _ = self.started_files.try_send((node.clone(), view.clone()));
         }
@@ -216,22 +222,45 @@ impl MountTree {
 
     async fn view(&self, node: &MountNode) -> Result<Arc<SnapshotView>, Errno> {
         let MountNodeRole::Stored(snapshot) = &node.role else { return Err(Errno::EINVAL) };
-        self.catalog.view(&snapshot.record).await.map_err(|error| self.record_failure(node, &error))
+        snapshot.tree.view(&self.catalog).await.map_err(|error| self.record_failure(node, &error))
+    }
+
+    /// Warns if a file is torn, or if a directory lacks an entry that no backup could read. The request still succeeds.
+    async fn warn_of_flaws(&self, node: &MountNode, view: &SnapshotView) {
+        let MountNodeRole::Stored(mounted) = &node.role else { return };
+        let snapshot = &mounted.tree.snapshot;
+        if snapshot.manifest.problems.is_empty() {
+            return;
+        }
+        let path = node.path();
+        let is_met = |flaw: &PathProblem| {
+            let flawed = Path::new(&flaw.path);
+            flawed == path || !flaw.is_torn() && flawed.parent() == Some(&path)
+        };
+        let Ok(flaws) = view.flaws(snapshot, &path, &is_met).await else { return };
+        for sentence in flaw_sentences(&flaws, usize::MAX).into_iter().take(flaws.listed.len()) {
+            self.warn(sentence);
+        }
     }
 
     /// Counts and logs a failed request, and returns the error for the kernel.
     fn record_failure(&self, node: &MountNode, error: &RepoError) -> Errno {
-        self.failed_requests.fetch_add(1, Ordering::Relaxed);
         let subject = match &node.role {
-            MountNodeRole::Stored(snapshot) => format!("{}:{}", snapshot.record.id.short(), safe_path(&node.path())),
+            MountNodeRole::Stored(mounted) => {
+                format!("{}:{}", mounted.tree.snapshot.id.short(), safe_path(&node.path()))
+            }
             _ => format!("snapshot {}", safe_path(node.name())),
         };
-        let warning = format!("cannot read {subject}: {}", error.full_message());
+        self.warn(format!("cannot read {subject}: {}", error.full_message()));
+        Errno::EIO
+    }
+
+    fn warn(&self, warning: String) {
+        self.failed_requests.fetch_add(1, Ordering::Relaxed);
         let mut last = lock(&self.last_warning);
         if *last != warning {
             tracing::warn!("{warning}");
             *last = warning;
         }
-        Errno::EIO
     }
 }

@@ -21,7 +21,7 @@ function hideWorking() {
 }
 
 document.querySelector(".finder")?.addEventListener("submit", () => {
-  showWorking("Searching all snapshots. The first search has to download their folder lists…");
+  showWorking("Searching all backups. The first search has to download their folder lists…");
 });
 for (const link of document.querySelectorAll("[data-working]")) {
   link.addEventListener("click", () => showWorking(link.dataset.working));

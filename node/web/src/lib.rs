@@ -45,7 +45,6 @@ use tokio::sync::mpsc;
 pub use self::{
     enroll::EnrollServer,
     fleet::{SampleHistory, fleet_html},
-    restore::archive_with_parts,
     server::{WebServer, WebServerOptions},
 };
 

@@ -19,6 +19,7 @@ pub mod ledger;
 pub mod list;
 pub mod manifest;
 pub mod marker;
+pub mod moved;
 pub mod node;
 pub mod pack;
 pub mod platform;

@@ -22,7 +22,7 @@ use protocol::{
     format::tree::Entry,
     path::{OsStr, OsStrExt as _, Path, PathBuf},
     record::Order,
-    replicated::Cause,
+    replicated::{Cause, SnapshotRecord},
 };
 use repo::{CancellationToken, RepoError};
 
@@ -32,7 +32,7 @@ use crate::{
     folder_grant::{DEFAULT_RESTORE_DIR, FolderGrant},
     runs::FinishedRun,
     self_test,
-    snapshots::{FolderReach, FolderSearch, SelectError, SelectedSnapshot, SelectionScope, examined_snapshots, select},
+    snapshots::{SelectError, SelectedSnapshot, SelectionScope, examined_snapshots, select_state},
 };
 
 /// The mode of a restore directory that the agent creates: users can reach their subdirectories.
@@ -110,20 +110,12 @@ impl Client {
         check_restore_path(&path).map_err(|why| OrderFailure(Cause::PATH_NOT_FOUND, why))?;
         let (reference, chosen_moment) = ordered_snapshot(&source);
         let needs_choice = chosen_moment.is_none() && !matches!(reference, SnapshotRef::IdPrefix(_));
-        let filter = &SnapshotFilter { chosen_moment, ..SnapshotFilter::default() };
-        let reach = match reference {
-            SnapshotRef::Latest => FolderReach::Latest,
-            SnapshotRef::BeforeLatest(_) => FolderReach::ItsMoment,
-            SnapshotRef::IdPrefix(_) => FolderReach::Completed,
-        };
         self.record_presence(&self.env.host.name()).await;
         let records = examined_snapshots(self).await.map_err(RepoError::from)?;
-        let scope = SelectionScope::of(&records).with_filter(filter.clone());
-        let (SelectedSnapshot { snapshot, mut cautions, .. }, is_directory) =
-            self.select_for_order(&scope, reference, &path).await?;
-        let folders = std::slice::from_ref(&path);
-        let parts = FolderSearch { records: &records, filter, selected: &snapshot, folders, reach }.run(self).await;
-        cautions.extend_from_slice(&parts.cautions);
+        let scope = SelectionScope::of(&records).with_filter(SnapshotFilter { chosen_moment, ..Default::default() });
+        let address = SnapshotAddress { snapshot: reference, path: Some(path.clone()) };
+        let (SelectedSnapshot { snapshot, cautions, .. }, state) = select_state(self, &scope, &address, &[]).await?;
+        let is_directory = self.is_directory_in(&snapshot, &path).await?;
         log_losses(&cautions);
         if needs_choice && cautions.iter().any(|caution| caution.alarming_loss().is_some()) {
             return Err(OrderFailure(Cause::AFTER_ALARM, "nothing was restored".into()));
@@ -147,7 +139,7 @@ impl Client {
 
         let request =
             RestoreRequest { snapshot, path: Some(path), target, options, limits: ResourceLimits::of_agent() };
-        let requests = parts.split_request(request);
+        let requests = state.split_request(request);
         let shortage = SpaceCheck::new(self, &requests).await.shortage().await;
         if let Some(shortage) = &shortage {
             tracing::warn!(?shortage, "an ordered restore may not fit");
@@ -157,34 +149,29 @@ impl Client {
         finished.add_problems(&outcome.problems);
         if outcome.problems.count > 0 {
             finished.fail(Cause::NOT_RESTORED, shortage.as_deref().unwrap_or("some files could not be restored"));
-        } else if !parts.is_complete() {
+        } else if outcome.flaws.count > 0 || cautions.iter().any(SnapshotCaution::is_incomplete) {
             // The advice for `NOT_RESTORED` is about the target directory, which is not at fault here.
-            let cause = parts.error.as_ref().map_or(Cause::OTHER, cause_of_error);
-            finished.fail(cause, "another job may hold more of the folder: run `nuthatch restore` for it");
+            finished.add_problems(&outcome.flaws);
+            finished.fail(
+                Cause::OTHER,
+                "the backups lack files of the folder, or have them torn: run `nuthatch restore` for it",
+            );
         }
         tracing::info!(to = ?copy, "restored files on an order");
         let files = env.files.clone();
         run_blocking(&*env.blocking, move || give_to_owner(&*files, &*private_dir, &copy)).await.map_err(unwritable)
     }
 
-    /// Selects the snapshot, and finds out whether the path is a directory in it.
-    async fn select_for_order(
-        &mut self,
-        scope: &SelectionScope<'_>,
-        snapshot: SnapshotRef,
-        path: &Path,
-    ) -> Result<(SelectedSnapshot, bool), OrderFailure> {
-        let address = SnapshotAddress { snapshot, path: Some(path.into()) };
-        let selected = Box::pin(select(self, scope, &address, &[])).await?;
-
+    /// Whether a snapshot has a directory at this path.
+    async fn is_directory_in(&mut self, snapshot: &SnapshotRecord, path: &Path) -> Result<bool, OrderFailure> {
         // Listing a directory yields its entries; listing anything else yields the path itself.
         let mut is_directory = true;
         let mut visit = |listed: &Path, _: &Entry| {
             is_directory = listed != path;
             false
         };
-        match self.ls(&selected.snapshot, path.into(), false, &mut visit).await {
-            Ok(()) => Ok((selected, is_directory)),
+        match self.ls(snapshot, path.into(), false, &mut visit).await {
+            Ok(()) => Ok(is_directory),
             Err(error) if matches!(error.kind, repo::RepoErrorKind::NotFound | repo::RepoErrorKind::Invalid) => {
                 Err(OrderFailure(Cause::PATH_NOT_FOUND, error.full_message()))
             }

@@ -97,6 +97,10 @@ impl SnapshotReader for Client {
         }
     }
 
+    fn last_storage(&self) -> Option<protocol::record::Storage> {
+        self.locations.last_storage()
+    }
+
     fn rescue_options(&self) -> Rescue {
         if self.is_isolated() { Rescue::CurrentIndex } else { self.locations.rescue_options() }
     }

@@ -115,6 +115,10 @@ pub trait SnapshotReader: Send + Sync {
     fn restore_publisher(&self) -> Option<RestorePublisher> {
         None
     }
+    /// The storage that was opened last, if the reader knows it.
+    fn last_storage(&self) -> Option<protocol::record::Storage> {
+        None
+    }
     /// The places that may still have the data that the last operation could not read.
     fn rescue_options(&self) -> Rescue {
         Rescue::AnyCopy
@@ -196,23 +200,10 @@ pub trait SnapshotReader: Send + Sync {
         recursive: bool,
         visit: &mut EntryVisitor<'_>,
     ) -> Result<(), RepoError> {
-        let mut unmeasured = repo::DirectorySizer::with_budget(0);
-        self.ls_measured(snapshot, path, recursive, &mut unmeasured, &mut |path, entry, _| visit(path, entry)).await
-    }
-
-    /// Like `ls`, with the size of each directory as far as `sizes` allows.
-    async fn ls_measured(
-        &mut self,
-        snapshot: &SnapshotRecord,
-        path: PathBuf,
-        recursive: bool,
-        sizes: &mut repo::DirectorySizer,
-        visit: &mut repo::MeasuredVisitor<'_>,
-    ) -> Result<(), RepoError> {
         let context = self.context_to_read(snapshot).await?;
         let segments = self.segments(snapshot).await?;
         let parameters = ListRun { snapshot: snapshot.commit.object, segments, path, recursive };
-        let result = repo::ls_with_sizes(&context, parameters, sizes, visit).await;
+        let result = repo::ls(&context, parameters, visit).await;
         report_damage_found(self, snapshot, &context).await;
         result
     }
@@ -269,16 +260,8 @@ pub trait SnapshotReader: Send + Sync {
         path: PathBuf,
         visit: &mut ChangeVisitor<'_>,
     ) -> Result<DiffSummary, RepoError> {
-        if before.client != after.client {
-            return Err(RepoError::invalid(
-                "one of these snapshots was made under different keys, before this machine became a separate client: \
-                 compare two from before or two from after the separation",
-            ));
-        }
-        if before.repository != after.repository {
-            return Err(RepoError::invalid(
-                "these snapshots are in different storages: compare two from the same storage",
-            ));
+        if (before.client, before.repository) != (after.client, after.repository) {
+            return Err(RepoError::invalid("these snapshots are in different storages, or under different keys"));
         }
         // A snapshot's context also reads its client's earlier snapshots.
         let later = if before.commit.lease > after.commit.lease { before } else { after };

@@ -7,8 +7,8 @@ use control::damage::Rescue;
 use env::Clock;
 use protocol::names::ObjectKey;
 use repo::{
-    CancellationToken, OverwritePolicy, RepoContext, RepoError, RepoErrorKind, RepoObjects, RestoreOutcome, RestoreRun,
-    RunProgress, SnapshotView, SpaceNeeds, SpacePrecision,
+    CancellationToken, RepoContext, RepoError, RepoErrorKind, RepoObjects, RestoreOutcome, RestoreRun, RunProgress,
+    SnapshotView, SpaceNeeds, SpacePrecision,
 };
 
 use super::{RestoreRequest, SnapshotReader, running::RestorePublisher};
@@ -25,15 +25,9 @@ pub(crate) struct PreparedRestore {
 impl PreparedRestore {
     pub async fn new<R: SnapshotReader + ?Sized>(
         reader: &mut R,
-        mut request: RestoreRequest,
+        request: RestoreRequest,
         cancel: CancellationToken,
     ) -> Result<Self, RepoError> {
-        // Ransomware can keep the size and the time of a file that it encrypts.
-        let is_before_alarm = request.snapshot.is_held() && !request.snapshot.is_before_gap();
-        if request.options.overwrite == OverwritePolicy::IfChanged && is_before_alarm {
-            request.options.overwrite = OverwritePolicy::IfContentChanged;
-        }
-
         let mut context = reader.context_to_read(&request.snapshot).await?;
         if let Some(limit) = request.limits.download {
             limit.apply(&mut context, reader.policy());

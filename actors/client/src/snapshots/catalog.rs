@@ -5,13 +5,13 @@
 //! catalog therefore replaces a view when it is old, and when the listing gains a snapshot.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::{Deref, DerefMut},
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
-use control::snapshots::{Moment, SnapshotAddress, SnapshotFilter};
+use control::snapshots::{Moment, SnapshotAddress, SnapshotCaution, SnapshotFilter};
 use env::Clock;
 use protocol::{
     failure::Failure,
@@ -24,14 +24,16 @@ use repo::{CancellationToken, DamagedObjects, RepoError, RepoErrorKind, RestoreO
 use tokio::sync::MappedMutexGuard;
 
 use super::{
-    ListedSnapshot, SelectError, SelectedSnapshot, SelectionScope, SnapshotOverview, examined_snapshots, list,
-    overview::overview, select,
+    FolderState, ListedSnapshot, MachineTree, SelectError, SelectedSnapshot, SelectionScope, SnapshotOverview,
+    examined_snapshots, folder::FolderSearch, list, overview::overview, select, select_state,
 };
 use crate::{DownloadLimit, RestoreRequest, SnapshotReader, read::PreparedRestore};
 
 /// The age at which a view is replaced. An older view still finds data that a prune has moved, but only after failed
 /// requests. A new view costs two calls to an orchestrator, and reloads index pages from the local cache.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(600);
+/// The trees that are kept. A comparison needs two, and a user goes back and forth between a few moments.
+const TREES_KEPT_MAX: usize = 4;
 
 /// The snapshots of a catalog at one moment, oldest first.
 pub type SnapshotListing = Arc<[ListedSnapshot]>;
@@ -77,6 +79,8 @@ struct CatalogState {
     /// The damage that replaced views found.
     damaged: BTreeMap<RepositoryId, BTreeSet<ObjectKey>>,
     download_limit: Option<DownloadLimit>,
+    /// The recent results of [`SnapshotCatalog::machine_after`] for the current records.
+    trees: VecDeque<(SnapshotId, Arc<MachineTree>)>,
 }
 
 /// The snapshots that read alike.
@@ -127,6 +131,9 @@ impl SnapshotCatalog {
             }
         }
         state.group_of.retain(|id, _| listed.contains(id));
+        if state.records.as_deref() != Some(&records) {
+            state.trees.clear();
+        }
         state.records = Some(records.into());
         state.listing = listing.clone();
         Ok(listing)
@@ -176,6 +183,53 @@ impl SnapshotCatalog {
         let listing = self.snapshots();
         let scope = self.scope(&records, &listing);
         Box::pin(select(&mut **reader, &scope, address, paths)).await
+    }
+
+    /// Selects the state that an address means, as [`select_state`] does.
+    #[env::boxed]
+    pub async fn select_state(
+        &self,
+        address: &SnapshotAddress,
+        paths: &[PathBuf],
+    ) -> Result<(SelectedSnapshot, FolderState), SelectError> {
+        let mut reader = self.lock_reader().await.map_err(SelectError::Access)?;
+        let records = self.records_from(&mut **reader).await.map_err(SelectError::Access)?;
+        let listing = self.snapshots();
+        select_state(&mut **reader, &self.scope(&records, &listing), address, paths).await
+    }
+
+    /// The whole machine at the moment that ends with a snapshot. One that `latest` cannot mean stands alone.
+    #[env::boxed]
+    pub async fn machine_after(&self, last: &ListedSnapshot) -> Result<Arc<MachineTree>, RepoError> {
+        let selected = &last.record;
+        let kept = self.state().trees.iter().find(|(id, _)| *id == selected.id).map(|(_, tree)| tree.clone());
+        if let Some(tree) = kept {
+            return Ok(tree);
+        }
+        let alone = MachineTree::of_snapshot(selected.clone(), last.contents.clone()?);
+        if !last.can_be_latest() {
+            return Ok(Arc::new(alone));
+        }
+
+        let records = self.records().await?;
+        let scope = &SelectionScope::of(&records);
+        let moment = Moment::ending_with(&records, selected);
+        let search = FolderSearch { scope, selected, folder: Path::new("/"), moment, is_bare: false };
+        let mut cautions = Vec::new();
+        let state = search.run(&mut **self.lock_reader().await?, &mut cautions).await;
+        // Losses depend on the path that is read, and a job that began later is no news to somebody who chooses a day.
+        cautions.retain(SnapshotCaution::is_incomplete);
+        let is_settled = cautions.is_empty();
+        let mut tree = MachineTree::merge(self, state).await?;
+        tree.cautions.extend(cautions);
+
+        let tree = Arc::new(tree);
+        if is_settled {
+            let trees = &mut self.state().trees;
+            trees.push_front((selected.id, tree.clone()));
+            trees.truncate(TREES_KEPT_MAX);
+        }
+        Ok(tree)
     }
 
     /// Finds `latest`, and the cautions of the newest snapshots. Only the losses count that can affect `focus`.

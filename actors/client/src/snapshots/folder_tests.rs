@@ -21,11 +21,12 @@ async fn three_jobs() -> History {
     history
 }
 
-async fn search(history: &mut History, reach: FolderReach) -> FolderState {
+/// The state of `latest:FOLDER`, and whether it has all files.
+async fn search(history: &mut History, folder: &str) -> (FolderState, bool) {
     let records = history.listed.clone();
-    let folders = ["/home".into()];
-    let filter = &SnapshotFilter::default();
-    FolderSearch { records: &records, filter, selected: &records[2], folders: &folders, reach }.run(history).await
+    let address = SnapshotAddress { snapshot: SnapshotRef::Latest, path: Some(folder.into()) };
+    let (selection, state) = select_state(history, &SelectionScope::of(&records), &address, &[]).await.unwrap();
+    (state, !selection.cautions.iter().any(SnapshotCaution::is_incomplete))
 }
 
 fn request(snapshot: &SnapshotRecord, path: &str, target: &str) -> RestoreRequest {
@@ -41,8 +42,8 @@ fn request(snapshot: &SnapshotRecord, path: &str, target: &str) -> RestoreReques
 #[tokio::test]
 async fn other_jobs_supply_their_parts_under_the_same_overwrite_policy() {
     let mut history = Box::pin(three_jobs()).await;
-    let parts = search(&mut history, FolderReach::Latest).await;
-    assert!(parts.is_complete());
+    let (parts, is_complete) = search(&mut history, "/home").await;
+    assert!(is_complete);
     let mut first = request(&history.listed[2], "/home", "/out");
     first.options.overwrite = OverwritePolicy::Always;
     let requests = parts.split_request(first);
@@ -50,27 +51,23 @@ async fn other_jobs_supply_their_parts_under_the_same_overwrite_policy() {
     assert_eq!(overwrites, [OverwritePolicy::Always; 3]);
     assert_eq!(history.restore_all(requests, Arc::default(), CancellationToken::new()).await.unwrap().files, 3);
 
-    assert!(search(&mut history, FolderReach::Completed).await.parts.is_empty());
     history.listed[1].commit.complete = false;
-    assert_eq!(search(&mut history, FolderReach::Latest).await.parts.len(), 1);
+    assert_eq!(search(&mut history, "/home").await.0.layers.len(), 2);
 }
 
 #[tokio::test]
-async fn folder_is_incomplete_if_any_part_is_left_out() {
+async fn folder_has_every_job_whatever_the_policy_is_now_unless_one_is_unreadable() {
     let mut history = Box::pin(three_jobs()).await;
     let waiting = [&POLICY[..], &["wait_for@music=/home/music"][..]].concat();
     for policy in [&waiting[..], &POLICY[..2]] {
         history.policy = Some(layers(policy));
-        let parts = search(&mut history, FolderReach::Latest).await;
-        assert_eq!((parts.left_out.len(), parts.parts.len(), parts.is_complete()), (1, 1, false), "{policy:?}");
+        let (state, is_complete) = search(&mut history, "/home").await;
+        assert_eq!((state.layers.len(), is_complete), (3, true), "{policy:?}");
     }
 
-    history.policy = Some(layers(&POLICY));
     history.lose_manifest(&history.listed[1]);
-    let parts = search(&mut history, FolderReach::Latest).await;
-    assert_eq!((parts.parts.len(), parts.is_complete()), (1, false));
-    history.lose_manifest(&history.listed[2]);
-    assert!(!search(&mut history, FolderReach::Latest).await.is_complete());
+    let (state, is_complete) = search(&mut history, "/home").await;
+    assert_eq!((state.layers.len(), is_complete), (2, false));
 }
 
 #[tokio::test]
@@ -87,24 +84,16 @@ async fn folder_is_incomplete_if_the_directory_of_another_job_is_damaged() {
     let mut hourly = history.world.job(&["/home/work"]);
     hourly.lease.series = series(1, "hourly");
     hourly.rules.patterns = vec!["*.psd".into()];
-    let selected = &Box::pin(history.run(hourly)).await;
-
-    let records = history.listed.clone();
-    let folders = ["/home/work".into()];
-    let filter = &SnapshotFilter::default();
-    let search = FolderSearch { records: &records, filter, selected, folders: &folders, reach: FolderReach::Latest };
-    let intact = search.run(&mut history).await;
-    assert_eq!((intact.parts.len(), intact.is_complete()), (1, true));
+    Box::pin(history.run(hourly)).await;
+    let (intact, is_complete) = search(&mut history, "/home/work").await;
+    assert_eq!((intact.layers.len(), is_complete), (2, true));
 
     // The manifest stays readable, so only the search for the excluded names meets the damage.
     for pack in &packs_of_main {
         history.world.objects.remove(pack);
     }
     history.world.cache.pages.lock().unwrap().clear();
-    let damaged = search.run(&mut history).await;
-    assert!(!damaged.is_complete());
-    let error = damaged.error.unwrap();
-    assert!(error.message.contains("another job excludes"), "{error:?}");
+    assert!(!search(&mut history, "/home/work").await.1);
 }
 
 #[tokio::test]
@@ -125,24 +114,17 @@ async fn restore_of_several_snapshots_fails_if_any_one_does() {
     assert_eq!(catalog.restore(requests(["/home", "/home"], "e"), Arc::default(), cancel()).await.unwrap().files, 2);
 }
 
-/// The snapshots and the overwrite policies of a restore of `folder` from the newest snapshot.
-async fn restored_from(history: &mut History, folder: &str, filter: &SnapshotFilter) -> Vec<(u64, OverwritePolicy)> {
-    let records = history.listed.clone();
-    let selected = records.last().unwrap();
-    let folders = [folder.into()];
-    let search = FolderSearch { records: &records, filter, selected, folders: &folders, reach: FolderReach::Latest };
-    let mut whole = request(selected, folder, "/out");
-    whole.options.overwrite = OverwritePolicy::Always;
-    let position = |request: &RestoreRequest| records.iter().position(|record| *record == request.snapshot).unwrap();
-    let requests = search.run(history).await.split_request(whole);
-    requests.iter().map(|request| (position(request) as u64, request.options.overwrite)).collect()
-}
-
 #[tokio::test]
 async fn older_snapshot_of_the_same_job_replaces_no_file() {
     let mut history = History::with_files(&["/home/docs/file", "/home/old/file"]);
     history.back_up_in(series(1, "main"), true, &["/home/old"]).await;
     history.back_up_in(series(2, "main"), true, &["/home/docs"]).await;
-    let requests = restored_from(&mut history, "/home", &SnapshotFilter::default()).await;
-    assert_eq!(requests, [(1, OverwritePolicy::Always), (0, OverwritePolicy::Never)]);
+    let mut whole = request(&history.listed[1], "/home", "/out");
+    whole.options.overwrite = OverwritePolicy::Always;
+    let requests = search(&mut history, "/home").await.0.split_request(whole);
+    let overwrites = Vec::from_iter(requests.iter().map(|request| (request.snapshot.id, request.options.overwrite)));
+    assert_eq!(
+        overwrites,
+        [(history.listed[1].id, OverwritePolicy::Always), (history.listed[0].id, OverwritePolicy::Never)]
+    );
 }

@@ -21,6 +21,7 @@ mod select;
 mod state;
 #[cfg(test)]
 mod tests;
+mod tree;
 mod unlisted;
 
 pub use self::{
@@ -28,7 +29,7 @@ pub use self::{
     emptied::newest_with_files,
     examine::examined_snapshots,
     find::{SearchResults, UnsearchedPath, find, versions},
-    folder::{FolderReach, FolderSearch, FolderState},
+    folder::{FolderState, is_made_by_hand, select_state},
     jobs::{job_of, jobs_instead_of, jobs_without_snapshot, listed_job_names, read_job_names},
     list::{ListedSnapshot, list},
     losses::loss_since_last_good,
@@ -37,4 +38,5 @@ pub use self::{
     scope::SelectionScope,
     select::{SelectError, SelectedSnapshot, select},
     state::{JobChoice, LeftOutReason, MachineState, StateLayer, StateSearch},
+    tree::MachineTree,
 };

@@ -74,7 +74,7 @@ pub async fn select(
     let mut cautions = Vec::new();
     let snapshot = resolve_reference(reader, scope, &filter, &address.snapshot, &paths, &mut cautions).await?;
 
-    let unreadable = cautions::of_unlisted(reader, scope, &filter, Some(&snapshot), !paths.is_empty());
+    let unreadable = cautions::of_unlisted(reader, scope, &scope.filter, Some(&snapshot), !paths.is_empty());
     let is_outdated = (!unreadable.is_empty() || reader.is_stopped_share()) && !is_by_id;
     cautions.extend(unreadable);
     let focus = if let [only] = &paths[..] { Some(only.as_path()) } else { address.path.as_deref() };

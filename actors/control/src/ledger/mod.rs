@@ -362,6 +362,12 @@ impl Ledger {
             .max_by_key(|snapshot| (snapshot.at, snapshot.commit.lease))
     }
 
+    /// A client's last snapshot in each repository that it has left for another.
+    pub fn last_snapshots_before_moves(&self, client: &ClientId) -> impl Iterator<Item = &SnapshotRecord> {
+        let newest = self.newest_complete_backup(client).map(|newest| newest.commit.lease);
+        self.chains(client).filter_map(SnapshotChain::newest).filter(move |last| Some(last.commit.lease) < newest)
+    }
+
     /// Whether members of a domain have stored anything in a repository.
     pub fn has_stored(&self, repository: &RepositoryId, domain: &DomainId) -> bool {
         self.dedup_states.contains_key(&(*repository, *domain))

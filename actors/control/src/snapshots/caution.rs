@@ -5,6 +5,7 @@
 
 use protocol::{
     ids::SnapshotId,
+    job::JobName,
     path::PathBuf,
     replicated::{AlarmMark, SnapshotRecord},
     time::UnixMillis,
@@ -50,6 +51,14 @@ pub enum SnapshotCaution {
     PathOnlyInOlder(OlderForPath),
     /// An older snapshot was selected, because a newer one holds only a part of the path.
     PathPartlyInNewer(OlderForPath),
+    /// The files come from an older snapshot, because the newer one found the folder empty or unreadable.
+    FilledFromOlder(OlderForPath),
+    /// This job backs up a part of the folders, and has no snapshot at the moment.
+    JobAbsent(JobName),
+    /// A snapshot that may have a part of the folders cannot be read, for this reason.
+    PartUnreadable(String),
+    /// This snapshot has a part of the folders, and cannot be listed together with the others.
+    PartElsewhere(SnapshotId),
 }
 
 /// A choice of `latest:PATH` that has passed over a newer snapshot.
@@ -90,6 +99,11 @@ pub struct LostFiles {
 }
 
 impl SnapshotCaution {
+    /// Whether the user does not get all files that they have asked for.
+    pub fn is_incomplete(&self) -> bool {
+        matches!(self, Self::Withheld | Self::PartUnreadable(_) | Self::PartElsewhere(_))
+    }
+
     /// The loss that this caution reports, if it is one.
     pub fn loss(&self) -> Option<&DataLoss> {
         if let Self::Loss(loss) = self { Some(loss) } else { None }

@@ -29,7 +29,7 @@ pub use self::{
     forget::{ForgetSelection, has_expired_snapshots, leaves_no_complete_snapshot},
     hold_flags::HoldFlags,
     jobs::{JobNames, has_named_job, is_of_job, is_same_job, newest_of_each_job},
-    moment::{Moment, ORDERED_MOMENTS, has_earlier_good_state, ordered_snapshot},
+    moment::{Moment, has_earlier_good_state, naming_last_good, ordered_snapshot},
     relisting::{RewrittenSnapshot, SnapshotsToRelist, listed_originals, rewritten_snapshots},
     select::{
         NoMatch, STRICT_PREFIX_DIGITS_MIN, find_by_prefix, find_forgotten, find_reviewed, latest_candidates,

@@ -32,13 +32,35 @@ impl Moment {
         snapshots
     }
 
-    /// The moment for which a snapshot stands. The newest of a series stands for now, and its last good one for the
-    /// last good state, so that the other jobs are not taken back to its time.
+    /// The moment for which `latest~N` stands. The last good snapshot of a series stands for the last good state, so
+    /// that the other jobs are not taken back to its time.
     pub fn of_snapshot(listed: &[&SnapshotRecord], snapshot: &SnapshotRecord) -> Self {
         let is_last_at = |moment: &Self| {
             moment.newest_of_each_series(listed.iter().copied()).iter().any(|last| last.id == snapshot.id)
         };
         [Self::Now, Self::LastGood].into_iter().find(is_last_at).unwrap_or(Self::At(snapshot.taken_at()))
+    }
+
+    /// The moment that a page names by a snapshot: that which ends with it, unless it is [`naming_last_good`].
+    pub fn ending_with(listed: &[SnapshotRecord], snapshot: &SnapshotRecord) -> Self {
+        let is_it = |other: Option<&SnapshotRecord>| other.is_some_and(|other| other.id == snapshot.id);
+        if is_it(Self::Now.newest_of_each_series(listed).first().copied()) {
+            Self::Now
+        } else if is_it(naming_last_good(listed)) {
+            Self::LastGood
+        } else {
+            Self::At(snapshot.taken_at())
+        }
+    }
+
+    /// The word that an order has for this moment, in place of `latest`. An agent of 0.8.0 finds no such snapshot, and
+    /// so restores nothing.
+    pub fn ordered_word(self) -> String {
+        match self {
+            Self::Now => "now".into(),
+            Self::LastGood => "last-good".into(),
+            Self::At(time) => format!("@{}", time.0),
+        }
     }
 
     /// The last complete snapshot of each series at this moment, the newest first.
@@ -57,14 +79,18 @@ pub fn has_earlier_good_state(listed: &[SnapshotRecord]) -> bool {
     Moment::LastGood.newest_of_each_series(listed) != Moment::Now.newest_of_each_series(listed)
 }
 
-/// The words that an order has in place of `latest` if its author has chosen a moment. An agent of 0.8.0 finds no such
-/// snapshot, and so restores nothing.
-pub const ORDERED_MOMENTS: [(&str, Moment); 2] = [("now", Moment::Now), ("last-good", Moment::LastGood)];
+/// The snapshot that stands for the last good state: the newest good one of the series that have lost files.
+pub fn naming_last_good(listed: &[SnapshotRecord]) -> Option<&SnapshotRecord> {
+    let newest = Moment::Now.newest_of_each_series(listed);
+    Moment::LastGood.newest_of_each_series(listed).into_iter().find(|good| !newest.contains(good))
+}
 
 /// The snapshot that an order to restore names, and the moment that its author has chosen.
 pub fn ordered_snapshot(source: &RestoreSource) -> (SnapshotRef, Option<Moment>) {
-    match ORDERED_MOMENTS.into_iter().find(|(word, _)| *word == source.snapshot) {
-        Some((_, moment)) => (SnapshotRef::Latest, Some(moment)),
+    let time = source.snapshot.strip_prefix('@').and_then(|millis| millis.parse().ok());
+    let moments = [Moment::Now, Moment::LastGood, Moment::At(UnixMillis(time.unwrap_or(0)))];
+    match moments.into_iter().find(|moment| moment.ordered_word() == source.snapshot) {
+        Some(moment) => (SnapshotRef::Latest, Some(moment)),
         None => (source.snapshot.as_str().into(), None),
     }
 }

@@ -17,6 +17,8 @@ pub enum UnreadableReason {
     NotInCopy(String),
     /// This machine has committed it, but the orchestrator that answers has not received it and has no quorum.
     NotReplicated,
+    /// It is in another storage, to which the machine has moved.
+    Moved,
 }
 
 impl UnreadableReason {

@@ -173,6 +173,7 @@ impl OrchestratorState {
             .await?;
         start_guarded("the attestation job", Box::pin(tasks::attest::run(context.clone(), read_cache.clone()))).await?;
         start_guarded("the rescue job", Box::pin(tasks::rescue::run(context.clone()))).await?;
+        start_guarded("the move notes", Box::pin(tasks::moves::run(context.clone()))).await?;
         start("the leadership job", Box::pin(tasks::leadership::run(context.clone()))).await?;
         start("the disk's epoch", Box::pin(disk_epoch::run(env.clone(), log.clone()))).await?;
         start("the address job", Box::pin(tasks::address::run(context.clone()))).await?;

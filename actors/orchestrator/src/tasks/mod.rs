@@ -14,6 +14,7 @@ pub mod leadership;
 pub mod ledger_backup;
 pub mod lifecycle;
 pub mod locks;
+pub mod moves;
 pub mod prune;
 pub mod rescue;
 pub mod retention;

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use protocol::{
-    format::tree::{Branch, Entry, EntryContent},
+    format::tree::{Branch, Entry, EntryContent, Names},
     ids::ChunkId,
+    local::files::OwnNames,
 };
 
 use crate::{
@@ -32,9 +33,14 @@ pub async fn prefetch_differing_nodes(trees: &TreeReader, directories: [&[Branch
         let mut next_levels = [BTreeSet::new(), BTreeSet::new()];
         for ids in differing.chunks(READ_AHEAD_NODES) {
             for (id, node) in ids.iter().zip(trees.fetch_all(ids).await?) {
+                let side = usize::from(levels[1].contains(id));
+                if let Some(Ok(OwnNames { names: Names::Entries(entries), .. })) = trees.merged_node(id) {
+                    for entry in entries.into_iter().map(Some) {
+                        next_levels[side].extend(directory_branches(&entry).iter().map(|branch| branch.node.id));
+                    }
+                }
                 // An unreadable node is left to the comparison, which tries its other copies and reports it.
                 let Some(needs) = node.and_then(|node| trees.decrypt_needs(id, &node).ok()) else { continue };
-                let side = usize::from(levels[1].contains(id));
                 next_levels[side].extend(needs.nodes);
             }
             // This bounds memory. The comparison downloads the remaining nodes when it needs them.

@@ -28,6 +28,9 @@ use crate::{
     view::{SnapshotView, snapshot::Snapshot, spelling::stored_spelling},
 };
 
+/// The problems that an excerpt names. The rest are only counted.
+pub(crate) const PROBLEMS_NAMED_MAX: usize = 16;
+
 /// The snapshot and path to share.
 pub struct ExcerptRun {
     /// The snapshot's commit object.
@@ -52,7 +55,11 @@ pub async fn excerpt(context: &RepoContext, mut run: ExcerptRun) -> Result<Excer
     let chain = entries_from_root(&view, &snapshot, &run.path).await?;
     data_dirs::refuse_data_dirs(&view, &snapshot, &run.path, &run.data_dir).await?;
     let (root, nodes) = build_pruned_tree(keys, &[chain])?;
-    let manifest = reduced_manifest(&snapshot, &run.path, root);
+    let mut manifest = reduced_manifest(&snapshot, &run.path, root);
+    let problems = snapshot.manifest.problems.iter();
+    manifest.problems.extend(
+        problems.filter(|problem| Path::new(&problem.path).starts_with(&run.path)).take(PROBLEMS_NAMED_MAX).cloned(),
+    );
     Ok(Excerpt {
         follows: run.follows_later_snapshots,
         ..assemble_excerpt(keys, &snapshot, &run.path, &manifest, nodes)

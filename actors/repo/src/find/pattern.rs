@@ -38,12 +38,33 @@ pub struct NamePattern {
 impl NamePattern {
     /// Compiles a pattern.
     pub fn parse(pattern: &str, ignore_case: bool) -> Result<Self, RepoError> {
+        Self::compile(pattern, ignore_case, pattern.contains(WILDCARDS))
+    }
+
+    /// Compiles the text of a search field, in which only `*` is a wildcard, and spaces separate words.
+    pub fn of_typed(text: &str, ignore_case: bool) -> Result<Self, RepoError> {
+        if text.contains('*') || text.starts_with('/') {
+            return Self::parse(&Self::escape_typed(text), ignore_case);
+        }
+        let pattern = Self::compile(text, ignore_case, false)?;
+        let words = pattern.text.split_whitespace().filter(|_| !pattern.is_path).map(str::to_owned).collect();
+        Ok(Self { words, ..pattern })
+    }
+
+    /// Escapes all wildcards but `*`.
+    pub fn escape_typed(text: &str) -> String {
+        ['\\', '?', '[', '{', '}']
+            .iter()
+            .fold(text.to_owned(), |text, special| text.replace(*special, &format!("\\{special}")))
+    }
+
+    fn compile(pattern: &str, ignore_case: bool, is_glob: bool) -> Result<Self, RepoError> {
         let text = pattern.trim_end_matches('/');
         if text.is_empty() {
             return Err(RepoError::invalid("the pattern is empty: give a part of a name, or a glob such as '*.pdf'"));
         }
         let is_path = text.contains('/');
-        let is_word = !text.starts_with('/') && !text.contains(WILDCARDS);
+        let is_word = !text.starts_with('/') && !is_glob;
         // A plain word ignores case unless it has a capital letter.
         let ignores_case = ignore_case || (is_word && !text.chars().any(char::is_uppercase));
         // The glob library folds only ASCII letters, so both sides are converted to lower case instead.
@@ -82,12 +103,7 @@ impl NamePattern {
                 "{word:?} is not a plain word, so it must be the only pattern. Put a glob in quotes"
             )));
         }
-        let pattern = Self::parse(&words.join(" "), ignore_case)?;
-        let words = words
-            .iter()
-            .map(|word| normalize_for_matching((*word).into(), pattern.ignores_case).into_owned())
-            .collect();
-        Ok(Self { words, ..pattern })
+        Self::of_typed(&words.join(" "), ignore_case)
     }
 
     /// Leaves out the entries below these directories that have a name with a leading dot on their way.

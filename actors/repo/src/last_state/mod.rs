@@ -7,6 +7,7 @@
 //! the names that it has excluded (see `omitted`).
 
 mod damage;
+mod flaws;
 mod gaps;
 mod lookup;
 mod omitted;
@@ -311,17 +312,12 @@ fn omitting_problems(snapshot: &Snapshot) -> impl Iterator<Item = &PathProblem> 
 /// Whether the manifests show that `older` has every gap of its successor in the series. That is the usual case, and
 /// spares reading the trees of a whole history for a source that has always been empty or unreadable.
 fn has_same_gaps(older: &Snapshot, successor: &Snapshot) -> bool {
-    // A manifest names only some of its problems, and counts the rest.
-    let unlisted_problems = |snapshot: &Snapshot| {
-        let manifest = &snapshot.manifest;
-        manifest.stats.problems.saturating_sub(manifest.problems.len() as u64)
-    };
     let older_losses: BTreeSet<_> = omitting_problems(older).map(|problem| (&problem.path, &problem.reason)).collect();
     // An import is not compared with its predecessor, so it reports no source as emptied.
     !older.is_foreign()
         && !successor.is_foreign()
         && older.manifest.paths == successor.manifest.paths
         && older.manifest.excludes == successor.manifest.excludes
-        && unlisted_problems(older) >= unlisted_problems(successor)
+        && older.unnamed_problem_count() >= successor.unnamed_problem_count()
         && omitting_problems(successor).all(|problem| older_losses.contains(&(&problem.path, &problem.reason)))
 }

@@ -7,7 +7,7 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
-use super::{LocalUser, filter::OwnEntryFilter, is_directory, visible_sources};
+use super::{LocalUser, filter::OwnEntryFilter, is_directory, visible_problems, visible_sources};
 use crate::{
     error::{RepoError, RepoErrorKind},
     excerpt, paths,
@@ -28,6 +28,7 @@ pub(super) async fn granted_excerpt(
     let keys = &view.context.keys;
     let mut chains = Vec::new();
     let mut sources = Vec::new();
+    let mut named_problems = Vec::new();
     for folder in &user.granted_folders {
         let mut chain = match excerpt::entries_from_root(view, snapshot, folder).await {
             Err(error) if error.kind == RepoErrorKind::NotFound => continue,
@@ -39,6 +40,8 @@ pub(super) async fn granted_excerpt(
         }
         let Some(entry) = chain.last_mut().filter(|entry| is_directory(entry)) else { continue };
         sources.extend(visible_sources(view, &snapshot.manifest, OwnEntryFilter::Granted, folder, entry).await?);
+        named_problems
+            .extend(visible_problems(view, &snapshot.manifest, OwnEntryFilter::Granted, folder, entry).await?);
         OwnEntryFilter::Granted.mask_entry(keys, user, entry);
         chains.push(chain);
     }
@@ -52,6 +55,7 @@ pub(super) async fn granted_excerpt(
     sources.sort();
     sources.dedup();
     manifest.paths = sources;
+    manifest.problems = named_problems;
     let is_granted = |path: &Path| user.granted_folders.iter().any(|folder| path.starts_with(folder));
     let problems = snapshot.manifest.problems.iter().filter(|problem| is_granted(Path::new(&problem.path)));
     manifest.stats.problems = problems.count() as u64;

@@ -14,7 +14,7 @@ use protocol::{
     codec::blob::Blob,
     format::{
         chunk::{ChunkRef, MessageKey, Under},
-        manifest::Manifest,
+        manifest::{Manifest, PathProblem},
         tree::{self, Branch, Entry, EntryContent},
     },
     ids::ChunkId,
@@ -61,12 +61,14 @@ impl LocalUser {
             return Ok(None);
         };
         let sources = visible_sources(view, &snapshot.manifest, filter, &home, entry).await?;
+        let problems = visible_problems(view, &snapshot.manifest, filter, &home, entry).await?;
         // The plain keys of the home directory's nodes would also open the entries of other users.
         filter.mask_entry(keys, self, entry);
 
         let (root, nodes) = excerpt::build_pruned_tree(keys, &[chain])?;
         let mut manifest = excerpt::reduced_manifest(snapshot, &home, root);
         manifest.paths = sources;
+        manifest.problems = problems;
         // The other tags are the admin's, and may describe other users' files.
         let job = protocol::job::JobName::of_snapshot(&snapshot.commit.series, &snapshot.manifest.tags);
         manifest.tags.extend(job.and_then(|job| job.tag()));
@@ -194,6 +196,27 @@ async fn visible_sources(
             && is_path_visible(view, filter, home_entry.clone(), below).await?
         {
             visible.push(source.clone());
+        }
+    }
+    Ok(visible)
+}
+
+/// The first problems of the backup whose names the user may know, because they are in a visible directory.
+async fn visible_problems(
+    view: &SnapshotView,
+    manifest: &Manifest,
+    filter: OwnEntryFilter,
+    home: &Path,
+    home_entry: &Entry,
+) -> Result<Vec<PathProblem>, RepoError> {
+    let mut visible = Vec::new();
+    let problems = manifest.problems.iter();
+    let in_home = problems.filter_map(|problem| Some((problem, Path::new(&problem.path).strip_prefix(home).ok()?)));
+    for (problem, below) in in_home.take(excerpt::PROBLEMS_NAMED_MAX) {
+        let is_hidden =
+            filter == OwnEntryFilter::Granted && below.iter().any(|name| name.as_encoded_bytes().starts_with(b"."));
+        if !is_hidden && is_path_visible(view, filter, home_entry.clone(), below.parent().unwrap_or(below)).await? {
+            visible.push(problem.clone());
         }
     }
     Ok(visible)

@@ -82,18 +82,11 @@ impl DeviceRestore {
             return Err(refusal(&format!(", because it is too small: it has {size} bytes, and the image has {len}")));
         }
 
-        // An image is torn if it changed while the backup read it.
-        let is_torn = snapshot
-            .manifest
-            .problems
-            .iter()
-            .any(|problem| problem.is_torn() && Path::new(problem.path.as_str()) == path);
         let outcome = RestoreOutcome {
             files: 1,
             bytes: len,
             older_entries: older,
-            backup_problems: snapshot.content_problem_count(),
-            torn_files: Vec::from_iter(is_torn.then(|| path.into())),
+            flaws: view.flaws(&snapshot, path, &|_| true).await?,
             ..RestoreOutcome::default()
         };
         let image = SnapshotFileReader::new(view, ChunkCache::default(), content);

@@ -66,13 +66,9 @@ pub enum OverwritePolicy {
     Never,
     /// Keeps an existing entry unless the snapshot's has a later mtime.
     IfNewer,
-    /// Assumes that files with the same length and mtime are unchanged, unless the restore names them one by one. It
-    /// treats the rest as `Always` does.
+    /// Compares the content of every file, and rewrites those that differ.
     IfChanged,
-    /// Like `IfChanged`, but compares the content of every file.
-    IfContentChanged,
-    /// Compares the content of every file, and rewrites those that differ. It also separates files that were joined by
-    /// a hard link after the backup.
+    /// Like `IfChanged`, and also separates files that were joined by a hard link after the backup.
     Always,
     /// Continues an unfinished restore. See [`OverwritePolicy::continued`].
     Continue(ContinuedRestore),
@@ -95,8 +91,7 @@ impl OverwritePolicy {
         if !has_unexpected_links(existing, links) {
             return false;
         }
-        let spares_unchanged = matches!(self, Self::IfChanged | Self::IfContentChanged);
-        let may_stay = spares_unchanged && wanted.flags & IMMUTABLE_FLAGS == 0 && has_attributes();
+        let may_stay = self == Self::IfChanged && wanted.flags & IMMUTABLE_FLAGS == 0 && has_attributes();
         !may_stay
     }
 

@@ -50,8 +50,6 @@ pub struct FilePart {
     pub file_len: u64,
     /// Whether it is the image of a block device, whose zeros become holes.
     pub is_image: bool,
-    /// Whether the restore names this file itself, and not only a directory above it.
-    pub is_named: bool,
     /// Its pieces in this batch.
     pub pieces: Vec<FilePiece>,
     /// Whether this is its first part.

@@ -182,13 +182,12 @@ fn file_replaces_no_device() {
 fn merged_outcome_keeps_the_findings_of_either_part() {
     let mut troubled = RestoreOutcome {
         no_space_problems: 1,
-        backup_problems: 2,
         has_damage: true,
         has_archived: true,
         has_withheld: true,
         has_excluded: true,
         kept_paths: vec!["/kept".into()],
-        torn_files: vec!["/torn".into()],
+        flaws: crate::FileProblems { count: 2, ..Default::default() },
         database_dumps: vec!["/dump".into()],
         skipped_data_dirs: vec!["/keys".into()],
         ..RestoreOutcome::default()

@@ -125,7 +125,7 @@ async fn verify_all(
     verifier.verify_snapshots(&run.snapshots).await?;
 
     // Only the first walk shows how much data there is, and so whether the sample was too small.
-    let added_packs = verifier.sampler.enlarge_sample(verifier.report.bytes);
+    let added_packs = verifier.sampler.enlarge_sample(verifier.report.bytes, &*verifier.context.rng);
     if !added_packs.is_empty() {
         verifier.verify_added_packs(&run.snapshots).await?;
     }

@@ -13,6 +13,8 @@ pub enum ReadData {
     Nothing,
     /// A random fraction of the packs, between 0 and 1 exclusive, and at least one pack.
     Sample(f64),
+    /// Random packs with about this many bytes of file data, or all of them if they have less.
+    Bounded(u64),
     /// The share of a scheduled check: the packs in a range of positions, and at least one unless the range is empty. A
     /// pack's position is the start of its hash, so successive slices reach every pack however the snapshots change.
     ///
@@ -78,7 +80,7 @@ impl PackSampler {
             return SampleChoice::AlreadyDecided;
         }
         let is_chosen = match self.read_data {
-            ReadData::Nothing => false,
+            ReadData::Nothing | ReadData::Bounded(_) => false,
             ReadData::All => true,
             ReadData::Slice { from, percent, .. } => u64::from(distance_to_pack(from, pack)) < slice_width(percent),
             ReadData::Sample(share) => {
@@ -112,8 +114,13 @@ impl PackSampler {
 
     /// Chooses further packs after a walk that has found `bytes_total` of file data, if the sample is too small. If there
     /// are any, they replace the sample, and the caller must walk the snapshots again.
-    pub fn enlarge_sample(&mut self, bytes_total: u64) -> BTreeSet<ObjectName> {
-        let added_packs = self.widen_slice(bytes_total);
+    pub fn enlarge_sample(&mut self, bytes_total: u64, rng: &dyn Rng) -> BTreeSet<ObjectName> {
+        let mut added_packs = self.widen_slice(bytes_total);
+        if let ReadData::Bounded(bytes) = self.read_data {
+            self.read_data = ReadData::Sample((bytes as f64 / bytes_total.max(1) as f64).min(1.0));
+            let packs = std::mem::take(&mut self.decisions).into_keys();
+            added_packs.extend(packs.filter(|pack| self.choose(pack, rng) == SampleChoice::Chosen));
+        }
         if added_packs.is_empty() {
             return self.choose_fallback().into_iter().collect();
         }
@@ -222,7 +229,7 @@ mod tests {
         let mut sampler = PackSampler::new(ReadData::Slice { from, percent, bytes_min: 0 }, &rng);
         let mut read = packs.to_vec();
         read.retain(|pack| sampler.choose(pack, &rng) == SampleChoice::Chosen);
-        read.extend(sampler.enlarge_sample(1));
+        read.extend(sampler.enlarge_sample(1, &rng));
         (read, sampler.next_slice().unwrap())
     }
 

@@ -6,6 +6,7 @@ mod extents;
 pub(crate) mod fetch;
 pub mod file;
 mod frontier;
+mod merged;
 mod pack_read_ahead;
 pub mod prefetch;
 mod relay;

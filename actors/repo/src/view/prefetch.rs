@@ -47,11 +47,6 @@ impl PrefetchingWalk {
         }
     }
 
-    /// Limits the walk, before its first event, to the paths of a region and the directories that lead to them.
-    pub fn limit_to(&mut self, region: Option<Arc<crate::PathRegion>>) {
-        self.walk.limit_to(region);
-    }
-
     /// Returns the next event, like [`SnapshotWalk::next`].
     pub async fn next(&mut self) -> Result<Option<WalkEvent>, RepoError> {
         self.fill_window().await?;

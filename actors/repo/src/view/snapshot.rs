@@ -60,13 +60,13 @@ impl Snapshot {
     }
 
     /// The problems of its backup that concern only the attributes of stored files.
-    pub(crate) fn attribute_problems(&self) -> impl Iterator<Item = &PathProblem> {
+    pub fn attribute_problems(&self) -> impl Iterator<Item = &PathProblem> {
         self.manifest.problems.iter().filter(|problem| problem.is_about_attributes())
     }
 
-    /// The number of items that its backup could not read, or stored while they changed.
-    pub(crate) fn content_problem_count(&self) -> u64 {
-        self.manifest.stats.problems.saturating_sub(self.attribute_problems().count() as u64)
+    /// The number of the problems of its backup for which the manifest had no space.
+    pub(crate) fn unnamed_problem_count(&self) -> u64 {
+        self.manifest.stats.problems.saturating_sub(self.manifest.problems.len() as u64)
     }
 
     /// The error of a path that is not in it.

@@ -3,7 +3,10 @@
 //! Invariant: every node, cached or stored, is verified against its reference, so damage yields an error and never a
 //! false entry.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -39,6 +42,9 @@ const CACHE_READS_IN_FLIGHT: usize = 16;
 /// Decrypts and verifies a node.
 type NodeDecoder<'a, T> = dyn FnMut(&[u8]) -> Result<T, RepoError> + Send + 'a;
 
+/// The nodes of a merged tree, which exist only in memory.
+pub type MergedNodes = BTreeMap<ChunkId, Result<OwnNames, RepoError>>;
+
 /// The way in which a reader moves through a tree.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TreeAccess {
@@ -54,6 +60,7 @@ pub struct TreeReader {
     index: Arc<ChunkIndex>,
     packs: TreePacks,
     frontier: Mutex<ReadAheadFrontier>,
+    merged: Mutex<Vec<Weak<MergedNodes>>>,
     /// Tree chunks read since the last [`TreeReader::take_read_log`], if recording is enabled.
     read_log: Option<Mutex<Vec<ChunkId>>>,
 }
@@ -62,7 +69,20 @@ impl TreeReader {
     /// Resolves chunks by `index`.
     pub fn new(context: RepoContext, index: Arc<ChunkIndex>) -> Self {
         let packs = TreePacks::new(context.clone(), index.clone());
-        Self { context, index, packs, frontier: Mutex::default(), read_log: None }
+        Self { context, index, packs, frontier: Mutex::default(), merged: Mutex::default(), read_log: None }
+    }
+
+    /// Also reads the nodes of a merged tree, for as long as the caller keeps them.
+    pub fn add_merged(&self, nodes: &Arc<MergedNodes>) {
+        let mut merged = self.merged.lock().unwrap_or_else(PoisonError::into_inner);
+        merged.retain(|other| other.strong_count() > 0 && other.as_ptr() != Arc::as_ptr(nodes));
+        merged.push(Arc::downgrade(nodes));
+    }
+
+    /// A node of a merged tree.
+    pub(crate) fn merged_node(&self, id: &ChunkId) -> Option<Result<OwnNames, RepoError>> {
+        let merged = self.merged.lock().unwrap_or_else(PoisonError::into_inner);
+        merged.iter().find_map(|nodes| nodes.upgrade()?.get(id).cloned())
     }
 
     /// Remembers which chunks it read.
@@ -146,7 +166,10 @@ impl TreeReader {
         if self.context.keys.guest_excerpt.is_some() {
             return Ok(vec![None; ids.len()]);
         }
-        self.fetch(ids, None).boxed().await
+        // No index has a merged node, so a search for one would download all segments.
+        let stored_ids: Vec<ChunkId> = ids.iter().copied().filter(|id| self.merged_node(id).is_none()).collect();
+        let mut stored = stored_ids.iter().zip(self.fetch(&stored_ids, None).boxed().await?).peekable();
+        Ok(ids.iter().map(|id| stored.next_if(|(stored_id, _)| *stored_id == id)?.1).collect())
     }
 
     /// Returns the stored bytes of each node from the spool, the cache or the storage, or `None` where it is absent or
@@ -277,6 +300,9 @@ impl TreeReader {
     }
 
     async fn read_names(&self, branch: &Branch, access: TreeAccess) -> Result<OwnNames, RepoError> {
+        if let Some(node) = self.merged_node(&branch.node.id) {
+            return node;
+        }
         if let Some(agent) = &self.context.relay
             && agent.excerpt_node(&branch.node.id).is_none()
         {

@@ -3,8 +3,6 @@
 //! Invariant: the walk does not recurse, and holds one node for each open directory. An unreadable node loses only its
 //! own subtree.
 
-use std::sync::Arc;
-
 use protocol::{
     format::tree::{Directory, Entry, EntryContent},
     limits,
@@ -14,7 +12,6 @@ use protocol::{
 use crate::{
     error::{RepoError, RepoErrorKind},
     paths,
-    region::PathRegion,
     view::trees::{DirectoryStream, TreeReader},
 };
 
@@ -36,8 +33,6 @@ pub enum WalkEvent {
 /// The walk.
 pub struct SnapshotWalk {
     stack: Vec<WalkFrame>,
-    /// The paths to report, with the directories that lead to them. `None` means all.
-    region: Option<Arc<PathRegion>>,
 }
 
 struct WalkFrame {
@@ -45,25 +40,10 @@ struct WalkFrame {
     stream: Option<DirectoryStream>,
 }
 
-/// Whether a region has an entry of `directory`, or paths below it.
-fn is_in_region(region: &PathRegion, directory: &Path, entry: &Entry) -> bool {
-    let path = paths::join(directory, &entry.name);
-    if matches!(entry.what, EntryContent::Directory { .. }) {
-        return region.overlaps(&path);
-    }
-    // With a border below it, a newer snapshot has a directory in place of this file.
-    region.contains(&path) && !region.has_border_below(&path)
-}
-
 impl SnapshotWalk {
     /// Starts inside a directory, which gets no events of its own.
     pub fn new(path: PathBuf, content: Directory) -> Self {
-        Self { stack: vec![WalkFrame { path, stream: Some(DirectoryStream::new(content)) }], region: None }
-    }
-
-    /// Limits the walk to a snapshot's part of a state from several snapshots.
-    pub(crate) fn limit_to(&mut self, region: Option<Arc<PathRegion>>) {
-        self.region = region;
+        Self { stack: vec![WalkFrame { path, stream: Some(DirectoryStream::new(content)) }] }
     }
 
     /// Starts in the root directory of a snapshot, at the entry that follows the absolute `path` and all below it.
@@ -84,19 +64,16 @@ impl SnapshotWalk {
             let Some(Entry { what: EntryContent::Directory { content }, .. }) = child else { break };
             directory = content;
         }
-        Ok(Self { stack, region: None })
+        Ok(Self { stack })
     }
 
     /// Returns the next event, or `None` at the end.
     pub async fn next(&mut self, trees: &TreeReader) -> Result<Option<WalkEvent>, RepoError> {
         let depth = self.stack.len();
         let Some(frame) = self.stack.last_mut() else { return Ok(None) };
-        let next = loop {
-            let Some(stream) = &mut frame.stream else { break Ok(None) };
-            match (stream.next(trees).await, &self.region) {
-                (Ok(Some(entry)), Some(region)) if !is_in_region(region, &frame.path, &entry) => {}
-                (next, _) => break next,
-            }
+        let next = match &mut frame.stream {
+            Some(stream) => stream.next(trees).await,
+            None => Ok(None),
         };
         match next {
             Ok(Some(entry)) => {

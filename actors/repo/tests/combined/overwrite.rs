@@ -141,12 +141,11 @@ impl Pair {
     }
 
     /// Whether the mode promises to leave the bytes of the target's file as they are.
-    fn is_kept(&self, mode: OverwritePolicy, len: std::cmp::Ordering) -> bool {
+    fn is_kept(&self, mode: OverwritePolicy) -> bool {
         match mode {
             OverwritePolicy::Refuse | OverwritePolicy::Never => true,
             OverwritePolicy::IfNewer => self.newer >= 0,
-            OverwritePolicy::IfChanged => len.is_eq() && self.newer == 0,
-            OverwritePolicy::IfContentChanged | OverwritePolicy::Always | OverwritePolicy::Continue(_) => false,
+            OverwritePolicy::IfChanged | OverwritePolicy::Always | OverwritePolicy::Continue(_) => false,
         }
     }
 }
@@ -166,7 +165,7 @@ async fn restore_in_every_mode(pairs: &[Pair]) {
         for (number, (pair, wanted)) in pairs.iter().zip(&sources).enumerate() {
             let found =
                 pair.found().map(|found| found.write(&world, &format!("{target}/{number}"), MTIME + 60 * pair.newer));
-            let kept = found.filter(|found| pair.is_kept(mode, found.len().cmp(&wanted.len())));
+            let kept = found.filter(|_| pair.is_kept(mode));
             if !is_refused && pair.newer == 0 && kept.as_ref().is_some_and(|kept| kept.len() < wanted.len()) {
                 short.push((PathBuf::from(number.to_string()), wanted));
             }

@@ -55,11 +55,11 @@ async fn equal_file_keeps_a_later_hard_link_unless_it_must_change() {
     world.files.hard_link("/out/a".as_ref(), "/other".as_ref()).unwrap();
     let other = || world.files.metadata("/other".as_ref()).unwrap();
 
-    let outcome = world.restore_over(Some("/src/a"), "/out", OverwritePolicy::IfContentChanged).await;
+    let outcome = world.restore_over(Some("/src/a"), "/out", OverwritePolicy::IfChanged).await;
     assert_eq!((outcome.unchanged, other().links), (1, 2), "{outcome:?}");
 
     world.files.change("/other", |metadata| metadata.mode = 0o400);
-    world.restore_over(Some("/src/a"), "/out", OverwritePolicy::IfContentChanged).await;
+    world.restore_over(Some("/src/a"), "/out", OverwritePolicy::IfChanged).await;
     assert_eq!((other().mode, other().links), (0o400, 1));
 }
 

@@ -157,8 +157,13 @@ impl Machine for Desk {
     }
 
     fn import(&mut self, sources: &[&str], entries: &Tree, is_old: bool) {
-        let origin =
-            ImportOrigin { taken_at: UnixMillis(1000), name: "a test".into(), series: "test".into(), is_pinned: false };
+        let origin = ImportOrigin {
+            taken_at: UnixMillis(1000),
+            is_dated_by_contents: false,
+            name: "a test".into(),
+            series: "test".into(),
+            is_pinned: false,
+        };
         let stream = BackupStream::import(origin, Box::new(Archive(entries.clone().into_iter(), Cursor::default())));
         self.store(&format!("import {sources:?}"), &[], |job| {
             job.sources = absolute(sources).into_iter().map(PathBuf::from).collect();

@@ -79,14 +79,6 @@ impl HoldReleasePreview {
         listed.retain(|snapshot| series.is_none_or(|series| snapshot.commit.series == series));
         let open_alarms = listed.iter().filter_map(SnapshotRecord::alarm).filter(|alarm| alarm.is_open);
         let alarms: BTreeMap<_, _> = open_alarms.map(|alarm| (alarm.good_until, alarm.kind)).collect();
-        // The admin may be following advice from before the second alarm.
-        if series.is_some() && alarms.len() > 1 {
-            let release_all = command!("nuthatch snapshot release-holds {}", client.short());
-            return Err(CliError::invalid("nothing was released, because that series has more than one open alarm").hint(
-                format!("Check the machine first. If every change is intended, run {release_all}, which ends all its alarms."),
-            ));
-        }
-
         let release = match series {
             Some(series) => (RELEASE_SERIES.into(), series.to_string()),
             None => (HOLDS_FIELD.into(), "false".into()),
@@ -95,6 +87,14 @@ impl HoldReleasePreview {
         let ends_attack = alarms.values().any(|kind| *kind > LossKind::Deleted);
         let release = HoldRelease::between(&review, &released, client, series)
             .map(|release| HoldRelease { ends_attack, ..release });
+        // The admin may be following advice from before the second alarm, which would keep the same snapshots.
+        if series.is_some() && alarms.len() > usize::from(release.is_some()) {
+            let release_all = command!("nuthatch snapshot release-holds {}", client.short());
+            let refusal = CliError::invalid("nothing was released, because the machine has another open alarm");
+            return Err(refusal.hint(format!(
+                "Check the machine first. If every change is intended, run {release_all}, which ends all its alarms."
+            )));
+        }
         Ok(Self { review: released, warning, release })
     }
 }

@@ -5,13 +5,14 @@ use std::ffi::OsString;
 use control::{
     health::describe_cause,
     orders::{check_restore_path, restore_directory_name},
-    snapshots::{ORDERED_MOMENTS, SnapshotAddress, SnapshotRef, has_earlier_good_state},
+    snapshots::{Moment, SnapshotAddress, SnapshotRef, has_earlier_good_state, ordered_snapshot},
 };
 use node_host::text;
 use node_session::{
     error::{CliError, CommandExit},
     lookup::clients,
     options::args::HomeArgs,
+    selection::moment::TypedMoment,
     session::OperatorSession,
     terminal::output::CommandOutput,
 };
@@ -36,13 +37,13 @@ pub struct OrderRestoreArgs {
     /// The client's name or id prefix.
     #[arg(value_name = "CLIENT")]
     client: String,
-    /// An absolute path on the client. The snapshot is `latest`, `latest~N` or an id prefix. Default: the latest
-    /// snapshot that contains the path.
+    /// An absolute path on the client. `latest`, the default, and `latest~N` mean all jobs together. An id prefix means
+    /// one snapshot.
     #[arg(value_name = "[SNAPSHOT:]PATH")]
     source: OsString,
-    /// After an alarm, whether `latest` means the last good files or the newest ones.
-    #[arg(long, value_name = "MOMENT", value_parser = ORDERED_MOMENTS.map(|(word, _)| word))]
-    at: Option<String>,
+    /// The moment that `latest` means: a time, `last-good` or `now`. After an alarm, it is required.
+    #[arg(long, value_name = "TIME", value_parser = TypedMoment::parse)]
+    at: Option<TypedMoment>,
     #[command(flatten)]
     timing: OrderTimingArgs,
     #[command(flatten)]
@@ -61,8 +62,10 @@ pub(super) struct OrderedRestoreJson {
 
 impl OrderedRestoreJson {
     pub(super) fn of(order: &Order) -> Option<Self> {
-        let RestoreSource { snapshot, path } = order.restore_source()?;
-        let path = String::from_utf8_lossy(&path.0).into_owned();
+        let source = order.restore_source()?;
+        let path = String::from_utf8_lossy(&source.path.0).into_owned();
+        let snapshot =
+            if let (_, Some(Moment::At(time))) = ordered_snapshot(&source) { time.utc() } else { source.snapshot };
         Some(Self { snapshot, path, directory: restore_directory_name(order) })
     }
 
@@ -94,7 +97,7 @@ pub fn describe_restore(order: &Order, status: &OrderStatus) -> Vec<String> {
 pub(super) async fn run(args: &OrderRestoreArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let mut source = parse_restore_source(&args.source)?;
     match &args.at {
-        Some(moment) if source.snapshot == "latest" => source.snapshot.clone_from(moment),
+        Some(moment) if source.snapshot == "latest" => source.snapshot = moment.resolve()?.ordered_word(),
         Some(_) => return Err(CliError::usage("--at applies only to `latest`")),
         None => {}
     }
@@ -107,7 +110,10 @@ pub(super) async fn run(args: &OrderRestoreArgs, output: CommandOutput) -> Resul
                 return Err(CliError::invalid(
                     "nothing was ordered, because the newest backups are from after an alarm",
                 )
-                .hint("Repeat this command for `latest` with --at last-good, or with --at now for the newest files. You can also name a snapshot, as ID:PATH, which an agent of 0.8.0 needs."));
+                .hint(
+                    "Repeat this command with --at last-good, or with --at now for the newest files. An agent of 0.8.0 \
+                     needs a snapshot instead, as ID:PATH.",
+                ));
             }
             warn_of_holds(&client, output);
         }

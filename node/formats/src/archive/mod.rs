@@ -6,7 +6,6 @@
 //! Invariant: output that ends in an error is never a valid archive.
 
 mod omissions;
-mod parts;
 mod tar;
 #[cfg(test)]
 mod tests;
@@ -25,12 +24,11 @@ use protocol::{
     time::FileTime,
 };
 use repo::{
-    ChunkCache, FileProblems, PathRegion, PrefetchingWalk, RepoError, Snapshot, SnapshotFileReader, SnapshotView,
-    SnapshotWalk, WalkEvent,
+    ChunkCache, FileProblems, PrefetchingWalk, RepoError, Snapshot, SnapshotFileReader, SnapshotView, SnapshotWalk,
+    WalkEvent,
 };
 
-pub use self::parts::ExportPart;
-use self::{parts::ArchiveParts, tar::TarEncoder, zip::ZipEncoder};
+use self::{tar::TarEncoder, zip::ZipEncoder};
 
 /// An archive is returned in slices of about this length. Compressing one takes a few milliseconds.
 const SLICE_BYTES: usize = 256 << 10;
@@ -67,10 +65,8 @@ pub struct ExportSummary {
     pub skipped: FileProblems,
     /// Directories with entries that the agent withholds from a local user.
     pub withheld: FileProblems,
-    /// Items at or below the exported path that the backup could not read.
-    pub never_saved: FileProblems,
-    /// Items that the snapshot has left to other jobs.
-    pub in_other_jobs: FileProblems,
+    /// Items that the snapshot has torn, or lacks.
+    never_saved: FileProblems,
 }
 
 /// The outcome of adding an entry to an archive.
@@ -86,8 +82,6 @@ enum AddOutcome {
 
 /// Encodes one archive format into a buffer.
 trait ArchiveEncoder: Send {
-    /// Prepares for the entries of another snapshot.
-    fn switch_snapshot(&mut self, _: &Snapshot) {}
     /// Starts an entry with this relative name.
     fn start_entry(&mut self, name: &Path, entry: &Entry) -> io::Result<AddOutcome>;
     /// Appends content to the current file.
@@ -127,8 +121,6 @@ struct ArchiveWriter {
     walk: PrefetchingWalk,
     /// Further entries that were asked for. Each is written once the walk of the previous one has ended.
     queued_entries: VecDeque<(PathBuf, Entry)>,
-    /// The other snapshots, whose entries follow.
-    parts: ArchiveParts,
     /// Content that was read and not yet encoded.
     unencoded: Bytes,
     /// Whether the archive ends with a list of the files that it lacks.
@@ -157,17 +149,6 @@ impl SnapshotExport {
     ///
     /// Without a `format`, it must be a regular file, whose content is the output. In an archive, names start with the
     /// last component of `path`.
-    pub async fn open(
-        view: Arc<SnapshotView>,
-        snapshot: &Snapshot,
-        path: &Path,
-        format: Option<ArchiveFormat>,
-    ) -> Result<Self, RepoError> {
-        let entry = view.require_entry(snapshot, path).await?;
-        Self::of_entry(view, snapshot, path, entry, format)
-    }
-
-    /// Like [`SnapshotExport::open`], for a caller that has already looked up the entry at `path`.
     pub fn of_entry(
         view: Arc<SnapshotView>,
         snapshot: &Snapshot,
@@ -175,10 +156,7 @@ impl SnapshotExport {
         entry: Entry,
         format: Option<ArchiveFormat>,
     ) -> Result<Self, RepoError> {
-        let never_saved =
-            omissions::backup_errors(&snapshot.manifest.problems, snapshot.manifest.stats.problems, &[path]);
         let cache = ChunkCache::default();
-        let summary = ExportSummary { never_saved, ..ExportSummary::default() };
         let withheld_reason = "it has files of other accounts, which an admin can restore";
         let mut export = Self {
             view: view.clone(),
@@ -186,7 +164,7 @@ impl SnapshotExport {
             file: None,
             archive: None,
             outcome: None,
-            summary,
+            summary: ExportSummary::default(),
             withheld_reason,
         };
         let encoder: Box<dyn ArchiveEncoder> = match format {
@@ -210,7 +188,6 @@ impl SnapshotExport {
             top_entry: path.parent().map(|_| (path.into(), entry)),
             walk,
             queued_entries: VecDeque::new(),
-            parts: ArchiveParts::default(),
             unencoded: Bytes::new(),
             lists_omissions: false,
             backup_finished: FileTime { secs: (snapshot.manifest.finished.0 / 1000).cast_signed(), nanos: 0 },
@@ -219,12 +196,8 @@ impl SnapshotExport {
     }
 
     /// Limits the archive of a directory to some entries below it, which have absolute paths and must not overlap.
-    pub fn limit_to(mut self, snapshot: &Snapshot, entries: Vec<(PathBuf, Entry)>) -> Self {
+    pub fn limit_to(mut self, entries: Vec<(PathBuf, Entry)>) -> Self {
         let Some(archive) = &mut self.archive else { return self };
-        let paths: Vec<&Path> = entries.iter().map(|(path, _)| path.as_path()).collect();
-        let manifest = &snapshot.manifest;
-        self.summary.never_saved = omissions::backup_errors(&manifest.problems, manifest.stats.problems, &paths);
-
         let nothing = SnapshotWalk::new(archive.base.clone(), Vec::new());
         archive.top_entry = None;
         archive.walk = PrefetchingWalk::new(self.view.clone(), self.cache.clone(), nothing);
@@ -239,29 +212,6 @@ impl SnapshotExport {
         Self { withheld_reason, ..self }
     }
 
-    /// Limits this snapshot to `region`, and takes the rest of the archive from `parts`.
-    pub fn with_parts(mut self, region: Option<Arc<PathRegion>>, parts: Vec<ExportPart>) -> Self {
-        let Some(archive) = &mut self.archive else { return self };
-        for part in &parts {
-            let manifest = &part.snapshot.manifest;
-            let roots: Vec<&Path> = part.region.roots().collect();
-            self.summary.never_saved.merge(omissions::backup_errors(
-                &manifest.problems,
-                manifest.stats.problems,
-                &roots,
-            ));
-        }
-        archive.walk.limit_to(region.clone());
-        archive.queued_entries.retain(|(path, _)| region.as_ref().is_none_or(|region| region.overlaps(path)));
-        archive.parts = ArchiveParts::new(region, parts);
-        self
-    }
-
-    /// Adds a path that only another job holds to the list of missing files.
-    pub fn note_in_other_job(&mut self, path: &Path, reason: &str) {
-        self.summary.in_other_jobs.add(path, reason);
-    }
-
     /// Returns the next bytes of the output, or `None` when it is complete.
     pub async fn next(&mut self) -> Result<Option<Bytes>, RepoError> {
         let bytes =
@@ -272,8 +222,10 @@ impl SnapshotExport {
 
     /// Returns the output as a stream, such as an HTTP body. The stream ends after an error.
     ///
-    /// Its reader cannot get the summary, so an archive that lacks files ends with a text file that lists them.
-    pub fn into_stream(mut self) -> impl Stream<Item = Result<Bytes, RepoError>> + Send + 'static {
+    /// Its reader cannot get the summary, so an archive that lacks files ends with a text file that lists them. The
+    /// list begins with the snapshot's `flaws`.
+    pub fn into_stream(mut self, flaws: FileProblems) -> impl Stream<Item = Result<Bytes, RepoError>> + Send + 'static {
+        self.summary.never_saved = flaws;
         if let Some(archive) = &mut self.archive {
             archive.lists_omissions = true;
         }
@@ -335,26 +287,14 @@ impl SnapshotExport {
                 }
                 Some(WalkEvent::Damaged(path, error)) => return Err(unreadable_error(&path, error)),
                 None => {
-                    if let Some((path, entry)) = archive.queued_entries.pop_front() {
-                        archive.walk = walk_below(&self.view, &self.cache, &path, &entry);
-                        archive.walk.limit_to(archive.parts.first_region());
-                        (path, entry)
-                    } else if let Some(part) = archive.parts.next_part() {
-                        archive.encoder.switch_snapshot(&part.snapshot);
-                        self.view = part.view;
-                        let entry = self.view.require_entry(&part.snapshot, &part.start).await?;
-                        archive.walk = walk_below(&self.view, &self.cache, &part.start, &entry);
-                        archive.walk.limit_to(Some(part.region));
-                        return Ok(true);
-                    } else {
+                    let Some((path, entry)) = archive.queued_entries.pop_front() else {
                         return archive.finish(&self.summary).map(|()| false).map_err(encoding_failed);
-                    }
+                    };
+                    archive.walk = walk_below(&self.view, &self.cache, &path, &entry);
+                    (path, entry)
                 }
             },
         };
-        if archive.parts.is_repeated(&path) {
-            return Ok(true);
-        }
         let added = match entry.check_critical() {
             Ok(()) => archive.encoder.start_entry(&relative_name(&path, &archive.base, archive.system), &entry),
             Err(_) => Ok(AddOutcome::Unsupported),

@@ -138,12 +138,6 @@ impl TarEncoder {
 }
 
 impl ArchiveEncoder for TarEncoder {
-    /// A file's other name must not link to its version in the previous snapshot.
-    fn switch_snapshot(&mut self, snapshot: &repo::Snapshot) {
-        let output = std::mem::take(&mut self.output);
-        *self = Self { output, ..Self::new(&snapshot.manifest.users, &snapshot.manifest.groups) };
-    }
-
     fn start_entry(&mut self, path: &Path, entry: &Entry) -> io::Result<AddOutcome> {
         let attributes = &entry.attributes;
         let (mut kind, mut size, mut target, device) = match &entry.what {

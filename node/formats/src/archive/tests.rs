@@ -13,7 +13,6 @@ use protocol::{
     system::System,
     time::FileTime,
 };
-use repo::FileProblems;
 
 use super::{
     AddOutcome, ArchiveEncoder, ExportSummary, omissions, relative_name,
@@ -129,17 +128,6 @@ fn a_default_acl_comes_with_an_access_acl_that_repeats_the_mode() {
         String::from_utf8_lossy(&encoder.take_output())
             .contains("SCHILY.acl.access=user::rwx\ngroup::r-x\nother::--x\n")
     );
-}
-
-#[test]
-fn backup_errors_count_at_and_below_the_exported_path() {
-    let mut all = FileProblems::default();
-    for path in ["/home/ann/secret", "/home/anna", "/etc/shadow"] {
-        all.add(Path::new(path), "denied");
-    }
-    let count = |total, path: &str| omissions::backup_errors(&all.listed, total, &[Path::new(path)]).count;
-    assert_eq!(["/", "/home/ann", "/etc/shadow", "/srv"].map(|path| count(3, path)), [3, 1, 1, 0]);
-    assert_eq!(count(5, "/srv"), 2, "errors that the manifest does not name may be anywhere");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use actors_client::snapshots::{self, SelectedSnapshot, SnapshotCatalog, SnapshotListing};
+use actors_client::snapshots::{self, FolderState, MachineTree, SelectError, SnapshotCatalog, SnapshotListing};
 use control::snapshots::{SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef};
 use env::Env;
 use protocol::{
@@ -69,44 +69,56 @@ impl ReaderSession {
         Ok(self.clones.get_or_init(|| clones::detect_and_warn(&**reader)).await)
     }
 
-    /// Selects the snapshot that `SNAPSHOT[:PATH]` names, and shows its cautions.
+    /// Selects the one snapshot that `SNAPSHOT[:PATH]` names, and shows its cautions.
     ///
     /// `paths` are the absolute paths that the command reads, if the address does not name them.
     pub async fn resolve(&self, address: &SnapshotAddress, paths: &[PathBuf]) -> Result<SnapshotRecord, CliError> {
-        let selection = self.select(address, paths).await?;
+        let selection = self.select(address, self.catalog.select(address, paths)).await?;
         Ok(self.cautions.accept(selection, &address.snapshot))
     }
 
-    /// Like [`Self::resolve`], for a command that writes the files. After an alarm, a person has to choose the moment.
-    pub async fn resolve_to_restore(&self, address: &SnapshotAddress) -> Result<SnapshotRecord, CliError> {
-        let mut selection = self.select(address, &[]).await?;
-        if self.has_chosen_moment(address, &selection.cautions).await? {
-            selection = self.select(address, &[]).await?;
-        }
-        Ok(self.cautions.accept(selection, &address.snapshot))
+    /// Like [`Self::resolve`], for a command that reads files. `latest` and a time then mean all jobs together.
+    #[env::boxed]
+    pub async fn resolve_state(&self, address: &SnapshotAddress, paths: &[PathBuf]) -> Result<FolderState, CliError> {
+        let (selection, state) = self.select(address, self.catalog.select_state(address, paths)).await?;
+        self.cautions.accept(selection, &address.snapshot);
+        Ok(state)
     }
 
-    /// Asks for the moment if these cautions make `latest` ambiguous, and returns whether it has. Fails in a script.
-    pub(crate) async fn has_chosen_moment(
-        &self,
-        address: &SnapshotAddress,
-        cautions: &[SnapshotCaution],
-    ) -> Result<bool, CliError> {
-        let is_chosen =
-            self.catalog.filter().chosen_moment.is_some() || matches!(address.snapshot, SnapshotRef::IdPrefix(_));
-        let Some(loss) = cautions.iter().find_map(SnapshotCaution::alarming_loss).filter(|_| !is_chosen) else {
-            return Ok(false);
-        };
-        self.catalog.choose_moment(selection::moment::choose_after_alarm(loss, self.cautions.may_ask()).await?);
-        Ok(true)
-    }
-
-    /// Like [`Self::resolve`], but leaves the snapshot's cautions to the caller.
-    pub(crate) async fn select(
+    /// Like [`Self::resolve_state`], for a command that writes the files. If an alarm makes `latest` ambiguous, a
+    /// person has to choose the moment, and a script fails.
+    #[env::boxed]
+    pub async fn resolve_to_restore(
         &self,
         address: &SnapshotAddress,
         paths: &[PathBuf],
-    ) -> Result<SelectedSnapshot, CliError> {
+    ) -> Result<FolderState, CliError> {
+        let (selection, state) = self.select(address, self.catalog.select_state(address, paths)).await?;
+        let is_chosen =
+            self.catalog.filter().chosen_moment.is_some() || matches!(address.snapshot, SnapshotRef::IdPrefix(_));
+        if let Some(loss) = selection.cautions.iter().find_map(SnapshotCaution::alarming_loss).filter(|_| !is_chosen) {
+            self.catalog.choose_moment(selection::moment::choose_after_alarm(loss, self.cautions.may_ask()).await?);
+            return self.resolve_state(address, paths).await;
+        }
+        self.cautions.accept(selection, &address.snapshot);
+        Ok(state)
+    }
+
+    /// Merges a state into one tree, and shows why that may lack files.
+    pub async fn tree_of(&self, state: FolderState) -> Result<MachineTree, CliError> {
+        let tree = MachineTree::merge(&self.catalog, state).await.map_err(selection::unreadable_snapshot)?;
+        for caution in &tree.cautions {
+            self.cautions.show(caution);
+        }
+        Ok(tree)
+    }
+
+    /// Runs the selection for an address, and explains its failure.
+    async fn select<T>(
+        &self,
+        address: &SnapshotAddress,
+        selection: impl Future<Output = Result<T, SelectError>>,
+    ) -> Result<T, CliError> {
         // Unreachable orchestrators must fail the command here, because the detection of clones would wait in vain.
         let records = self.catalog.records().await?;
         if !matches!(address.snapshot, SnapshotRef::IdPrefix(_)) {
@@ -115,13 +127,12 @@ impl ReaderSession {
             self.cautions.set_moment(&mut **reader, &records, self.catalog.filter().moment()).await;
         }
 
-        match self.catalog.select(address, paths).await {
-            Ok(selection) => Ok(selection),
-            Err(error) => {
-                let mut reader = self.catalog.lock_reader().await?;
-                Err(selection::explain(error, &mut **reader, self.catalog.filter()).await)
-            }
-        }
+        let error = match selection.await {
+            Ok(selected) => return Ok(selected),
+            Err(error) => error,
+        };
+        let mut reader = self.catalog.lock_reader().await?;
+        Err(selection::explain(error, &mut **reader, self.catalog.filter()).await)
     }
 
     /// Lists the snapshots that match the options. The cautions of the newest ones are shown when the session closes,

@@ -11,7 +11,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    command,
     error::{CliError, CommandExit, ErrorCode},
     terminal::output::CommandOutput,
 };
@@ -97,15 +96,31 @@ pub fn report_file_errors(problems: &FileProblems, what: &str, output: CommandOu
     CommandExit::FileErrors
 }
 
-/// Notes that `count` items were unreadable or changed during the backup, if there were any.
-pub fn note_never_saved(count: u64, output: CommandOutput) {
-    if count > 0 {
-        output.note(&format!(
-            "Note: {} changed during the backup or could not be read, and may be missing or inconsistent in this \
-             snapshot. A directory counts as one item with all its contents. {snapshot_list} shows older snapshots to \
-             try.",
-            human::counted(count, "item"),
-            snapshot_list = command!("nuthatch snapshot list")
+/// One sentence for each of the first `named_max` flaws of a snapshot, and one that counts the rest.
+pub fn flaw_sentences(flaws: &FileProblems, named_max: usize) -> Vec<String> {
+    let describe = |flaw: &PathProblem| {
+        let path = safe_path(&flaw.path);
+        if flaw.is_torn() {
+            format!("{path} changed while it was backed up, and may be inconsistent. Check it before you use it.")
+        } else {
+            format!(
+                "{path} is missing or incomplete, because no backup could read it: {}.",
+                escape_controls(&flaw.reason)
+            )
+        }
+    };
+    let mut sentences: Vec<String> = flaws.listed.iter().take(named_max).map(describe).collect();
+    let rest = flaws.count.saturating_sub(sentences.len() as u64);
+    if rest > 0 {
+        sentences.push(format!(
+            "{} changed during the backup or could not be read, and may be missing or inconsistent.",
+            human::counted(rest, if sentences.is_empty() { "item" } else { "more item" })
         ));
     }
+    sentences
+}
+
+/// The warnings of a command for the flaws of the files that it delivers.
+pub fn flaw_warnings(flaws: &FileProblems) -> impl Iterator<Item = String> {
+    flaw_sentences(flaws, PROBLEMS_PRINTED_MAX).into_iter().map(|sentence| format!("Warning: {sentence}"))
 }

@@ -63,8 +63,24 @@ struct PlannedDeletion<'a> {
 }
 
 impl RestoreDeletion {
-    /// Examines the target of a restore that has not started yet.
+    /// Examines the target of a restore that has not started yet. Each layer decides on the paths that it supplies.
     pub async fn plan(
+        reader: &mut dyn SnapshotReader,
+        requests: &[RestoreRequest],
+        output: CommandOutput,
+    ) -> Result<Option<Self>, CliError> {
+        let mut whole: Option<Self> = None;
+        for request in requests.iter().filter(|request| request.options.is_followed_by_deletion) {
+            let layer = Self::plan_layer(reader, request, output).await?;
+            match &mut whole {
+                Some(whole) => whole.plan.append(layer.plan),
+                None => whole = Some(layer),
+            }
+        }
+        Ok(whole)
+    }
+
+    async fn plan_layer(
         reader: &mut dyn SnapshotReader,
         request: &RestoreRequest,
         output: CommandOutput,

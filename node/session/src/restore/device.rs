@@ -8,7 +8,6 @@ use super::summary;
 use crate::{
     error::CliError,
     reader::ReaderSession,
-    render::run_result::note_never_saved,
     terminal::{
         input,
         output::CommandOutput,
@@ -59,7 +58,6 @@ pub async fn restore(
     let device_restore = Box::pin(opening).await?;
     // These may be a reason not to overwrite the device.
     summary::print_notes(device_restore.preview(), output);
-    note_never_saved(device_restore.preview().backup_problems, output);
     if request.is_dry_run {
         return Ok(device_restore.preview().clone());
     }

@@ -2,6 +2,6 @@
 
 pub mod delete;
 pub mod device;
-pub mod other_jobs;
+pub mod layers;
 pub mod summary;
 pub mod target;

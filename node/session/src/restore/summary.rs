@@ -80,7 +80,7 @@ pub fn json(outcome: &RestoreOutcome, seconds: f64) -> RestoreStatsJson {
         problems: outcome.problems.count,
         problem_list: FileError::list(&outcome.problems.listed),
         no_room: outcome.no_space_problems,
-        never_saved: outcome.backup_problems,
+        never_saved: outcome.flaws.count,
         cloud_only: outcome.cloud_only.count,
         older_files: outcome.older_entries.files,
         older: outcome
@@ -89,7 +89,7 @@ pub fn json(outcome: &RestoreOutcome, seconds: f64) -> RestoreStatsJson {
             .iter()
             .map(|(path, from)| OlderEntry { path: path.to_string_lossy().into_owned(), from_ms: from.0 })
             .collect(),
-        torn_files: outcome.torn_files.iter().map(|path| path.to_string_lossy().into_owned()).collect(),
+        torn_files: outcome.flaws.torn.paths.clone(),
         skipped_data_dirs: outcome.skipped_data_dirs.iter().map(|path| path.to_string_lossy().into_owned()).collect(),
     }
 }
@@ -114,7 +114,7 @@ fn untouched_text(outcome: &RestoreOutcome) -> String {
     if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
 }
 
-/// Lists the file errors that no note explains. The exit code reflects all file errors, including the explained ones.
+/// Lists the file errors that no note explains. The exit code reflects all file errors, and the snapshot's flaws.
 pub fn finish(outcome: &RestoreOutcome, output: CommandOutput) -> CommandExit {
     let mut limitations = outcome.limitations.affected.iter();
     let has_unlisted_paths =
@@ -123,7 +123,7 @@ pub fn finish(outcome: &RestoreOutcome, output: CommandOutput) -> CommandExit {
         output.status("With --json, a restore lists the paths that it could not restore completely.");
     }
     run_result::report_file_errors(&outcome.other_problems(), "could not be restored completely", output);
-    if outcome.problems.count == 0 { CommandExit::Success } else { CommandExit::FileErrors }
+    if outcome.problems.count + outcome.flaws.count == 0 { CommandExit::Success } else { CommandExit::FileErrors }
 }
 
 /// The one sentence for everything that a limitation of the destination affects.
@@ -176,13 +176,7 @@ pub fn print_notes(outcome: &RestoreOutcome, output: CommandOutput) {
 
 /// The notes that [`print_notes`] prints.
 pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
-    let mut notes = Vec::new();
-    for path in &outcome.torn_files {
-        notes.push(format!(
-            "Warning: {} changed while it was backed up, and may be inconsistent. Check it before you use it.",
-            safe_path(path)
-        ));
-    }
+    let mut notes: Vec<String> = run_result::flaw_warnings(&outcome.flaws).collect();
     for path in &outcome.database_dumps {
         notes.push(format!(
             "Note: The tables of a MariaDB or MySQL server are in a dump. To get them back, start a new, empty server, \

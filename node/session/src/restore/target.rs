@@ -28,10 +28,9 @@ const COLLISIONS_NAMED_MAX: usize = 3;
 /// The values of `--overwrite`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum OverwriteMode {
-    /// Replace files that differ. A file with the same size and modification time counts as unchanged, unless
-    /// the command names the file itself or the snapshot is held for a loss.
-    IfChanged,
     /// Replace files that differ, comparing the content of every file.
+    IfChanged,
+    /// The same, and also separate files that were joined by a hard link after the backup.
     Always,
     /// Replace files that differ and are older than the version in the snapshot.
     IfNewer,
@@ -141,8 +140,7 @@ pub async fn refuse_collisions(
     let more = if cancel.is_cancelled() { " and more" } else { "" };
     Err(CliError::invalid(format!("{target} is not empty, and the restore would replace {collisions}{more}")).hint(
         "Restore to another directory, or add --overwrite if-changed to replace files that differ or --overwrite never \
-         to keep them. After ransomware or disk errors, use --overwrite always, which also finds changes that kept \
-         a file's size and time. To resume an interrupted restore, use if-changed, and add --at with the time at which \
-         it began if a backup has run since.",
+         to keep them. To resume an interrupted restore, use if-changed, and add --at with the time at which it began \
+         if a backup has run since.",
     ))
 }

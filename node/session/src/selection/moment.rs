@@ -2,7 +2,7 @@
 
 use control::snapshots::{DataLoss, Moment};
 use jiff::tz::TimeZone;
-use protocol::{job::JobName, time::UnixMillis};
+use protocol::time::UnixMillis;
 
 use super::{CautionLevel, CautionWording, wording::alarm_evidence};
 use crate::{error::CliError, options::period::TypedTime, terminal::input};
@@ -82,12 +82,4 @@ pub fn last_good_caution(loss: Option<&DataLoss>) -> CautionWording {
     };
     let text = format!("{} The last good state is from before that.", alarm_evidence(loss));
     CautionWording { kind: "last_good", level: CautionLevel::Note, text, alternative: None }
-}
-
-/// The warning for a job that has snapshots, but none at the moment.
-pub fn absent_job_warning(job: &JobName) -> CautionWording {
-    let text = format!(
-        "The job {job} has no snapshot from that moment or before, so the files that only it backs up are missing."
-    );
-    CautionWording { kind: "job_absent", level: CautionLevel::Warning, text, alternative: None }
 }

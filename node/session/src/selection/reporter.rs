@@ -90,6 +90,11 @@ impl CautionReporter {
         shown.moment == Some(Moment::LastGood) && shown.cautions.iter().any(is_doubt)
     }
 
+    /// Whether a caution has said that the user does not get all files that they have asked for.
+    pub fn is_incomplete(&self) -> bool {
+        self.shown().cautions.iter().any(SnapshotCaution::is_incomplete)
+    }
+
     /// Shows the cautions of the selection for `reference`, and returns its snapshot.
     pub fn accept(&self, selection: SelectedSnapshot, reference: &SnapshotRef) -> SnapshotRecord {
         let replaced = match reference {
@@ -156,12 +161,8 @@ impl CautionReporter {
     }
 
     /// The advice to run a restore that reads the same snapshots as this command.
-    pub(crate) fn advise(&self, restore: AdvisedCommand) -> String {
-        format!("run {} with an empty directory", self.with_reader_options(restore))
-    }
-
-    pub(crate) fn with_reader_options(&self, command: AdvisedCommand) -> AdvisedCommand {
-        command.words(&self.reader_options).as_written()
+    fn advise(&self, restore: AdvisedCommand) -> String {
+        format!("run {} with an empty directory", restore.words(&self.reader_options).as_written())
     }
 
     /// Shows a caution unless it repeats an earlier one. `advice` says how to get the files of an alternative snapshot.
@@ -172,7 +173,7 @@ impl CautionReporter {
                 return;
             }
             shown.cautions.push(caution.clone());
-            shown.lacks_requested_files |= *caution == SnapshotCaution::Withheld;
+            shown.lacks_requested_files |= caution.is_incomplete();
         }
         self.print(CautionWording::of(caution), advice);
     }

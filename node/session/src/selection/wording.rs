@@ -1,8 +1,15 @@
 //! The wording of each caution, which standard error, JSON output and the pages share.
 
 use control::snapshots::{DataLoss, OlderForPath, SnapshotCaution, UnreadableReason};
-use node_host::{human, text::safe_path};
-use protocol::{ids::SnapshotId, replicated::LossKind};
+use node_host::{
+    human,
+    text::{escape_controls, safe_path},
+};
+use protocol::{
+    ids::SnapshotId,
+    replicated::{LossKind, SnapshotRecord},
+    time::UnixMillis,
+};
 
 use crate::platform::AS_ADMIN;
 
@@ -130,29 +137,92 @@ impl CautionWording {
                 );
                 Self { alternative: Some(*newer), ..note("path_partly_in_newer", text) }
             }
+            SnapshotCaution::FilledFromOlder(OlderForPath { newer, selected, at, .. }) => warning(
+                "emptied",
+                format!(
+                    "Snapshot {} found this folder empty or unreadable, so its files come from snapshot {} from {}.",
+                    newer.short(),
+                    selected.short(),
+                    human::time(*at)
+                ),
+            ),
+            SnapshotCaution::JobAbsent(job) => warning(
+                "job_absent",
+                format!(
+                    "The job {job} has no snapshot from that moment or before, so the files that only it backs up are \
+                     missing."
+                ),
+            ),
+            SnapshotCaution::PartUnreadable(reason) => warning(
+                "other_job_unreadable",
+                format!(
+                    "Files may be missing or outdated, because a backup cannot be read: {}",
+                    escape_controls(reason)
+                ),
+            ),
+            SnapshotCaution::PartElsewhere(id) => {
+                let text = "Some files are in a backup in another storage, or under other keys. A restore includes them, \
+                            but lists and archives do not.";
+                Self { alternative: Some(*id), ..warning("part_in_other_job", text.into()) }
+            }
         }
+    }
+
+    /// Words a caution for a page, which names backups by their time.
+    pub fn on_page(caution: &SnapshotCaution) -> Self {
+        let text = match caution {
+            SnapshotCaution::Loss(loss) => {
+                format!(
+                    "Files may be {} this backup. {}",
+                    loss_effect(loss),
+                    evidence_since(loss, &human::time(good_until(loss)))
+                )
+            }
+            SnapshotCaution::Partial(_) => {
+                "This backup was not finished. It has only the files that were backed up until then.".into()
+            }
+            SnapshotCaution::Uncompared(_) => {
+                "This backup cannot be compared with earlier ones, which may have more files, because the server does \
+                 not answer."
+                    .into()
+            }
+            _ => return Self::of(caution),
+        };
+        Self { text, ..Self::of(caution) }
     }
 
     /// Words the warning that a snapshot may lack data of an earlier one, which becomes the alternative.
     fn of_loss(loss: &DataLoss) -> Self {
-        let is_replaced = loss.alarm.is_some_and(|alarm| alarm.kind > LossKind::Deleted);
         let kind = match &loss.earlier {
             Some(earlier) if earlier.is_held() => "held",
-            _ if is_replaced => "replaced",
+            _ if is_replaced(loss) => "replaced",
             _ => "shrank",
         };
-        let effect = if is_replaced { "missing or replaced in" } else { "missing from" };
-        let text = format!("Files may be {effect} snapshot {}. {}", loss.later.short(), alarm_evidence(loss));
+        let text =
+            format!("Files may be {} snapshot {}. {}", loss_effect(loss), loss.later.short(), alarm_evidence(loss));
         Self { kind, level: CautionLevel::Warning, text, alternative: loss.earlier_id() }
     }
 }
 
+fn is_replaced(loss: &DataLoss) -> bool {
+    loss.alarm.is_some_and(|alarm| alarm.kind > LossKind::Deleted)
+}
+
+fn loss_effect(loss: &DataLoss) -> &'static str {
+    if is_replaced(loss) { "missing or replaced in" } else { "missing from" }
+}
+
+fn good_until(loss: &DataLoss) -> UnixMillis {
+    loss.earlier.as_ref().map(SnapshotRecord::taken_at).or(loss.alarm.map(|alarm| alarm.good_until)).unwrap_or_default()
+}
+
 /// The sentences that say when files were lost, how many, and which.
 pub(super) fn alarm_evidence(loss: &DataLoss) -> String {
-    let since = match (&loss.earlier, loss.alarm) {
-        (Some(earlier), _) => format!("snapshot {} from {}", earlier.id.short(), human::time(earlier.taken_at())),
-        (None, alarm) => human::time(alarm.map(|alarm| alarm.good_until).unwrap_or_default()),
-    };
+    let snapshot = loss.earlier_id().map(|id| format!("snapshot {} from ", id.short()));
+    evidence_since(loss, &(snapshot.unwrap_or_default() + &human::time(good_until(loss))))
+}
+
+fn evidence_since(loss: &DataLoss, since: &str) -> String {
     let kind = loss.alarm.map(|alarm| alarm.kind);
     let mut text = match kind {
         None => format!("The backups after {since} lack a source, a disk or excluded files."),
@@ -182,6 +252,7 @@ pub(super) fn obstacle_text(count: u64, obstacle: &UnreadableReason) -> String {
         UnreadableReason::LaterKeys => format!("these keys cannot open {newer}"),
         UnreadableReason::Damaged => format!("at least {newer} cannot be read from this location"),
         UnreadableReason::NotInCopy(name) => format!("the copy {name:?} lacks {newer}"),
+        UnreadableReason::Moved => "the machine has moved to another storage, which has its newer snapshots".into(),
         UnreadableReason::NotReplicated => {
             format!("the orchestrator that answered lacks at least {newer} of this machine")
         }
@@ -197,6 +268,7 @@ pub(super) fn way_around(obstacle: &UnreadableReason) -> &'static str {
         }
         UnreadableReason::Damaged => "If the storage has a copy, or this is one, read the other location",
         UnreadableReason::NotInCopy(_) => "If the primary still works, leave out --from-copy",
+        UnreadableReason::Moved => "Read the new storage, or leave out --from-storage if the orchestrators run",
         UnreadableReason::NotReplicated => "Try again when the quorum is back, or read the storage with --from-storage",
     }
 }

@@ -17,7 +17,7 @@ use node_session::{
     options::paths,
     reader::{ReadArgs, ReaderSession},
     render::{run_result, run_result::FileError},
-    restore::other_jobs::{self, ResolvedFolders},
+    restore::layers,
     selection::{self, NextStep},
     terminal::{json_help, output, output::CommandOutput, signals::StopSignals},
 };
@@ -37,10 +37,11 @@ const REDIRECT_HINT: &str = "Redirect the output to a file or a program, or use 
 
 /// Write a file, or a directory as tar or zip, to standard output.
 ///
-/// `latest:PATH` has the newest files that any job has stored there. Names in an archive start with the last component
-/// of PATH. If anything cannot be read, the command stops with exit
-/// code 1, and tar and unzip reject the output. The exit code is 3 if entries were left out because the format cannot
-/// hold them, they belong to other accounts or their job is restored only on request, or if `latest` had to pass over a snapshot that cannot be read.
+/// `latest` and --at mean all jobs together. Names in an archive start with the last component of PATH. If anything
+/// cannot be read, the command stops with exit code 1, and tar and unzip reject the output.
+///
+/// The exit code is 3 if a file changed while it was backed up, if no backup could read one, if entries were left out
+/// because the format cannot hold them or they belong to other accounts, or if `latest` had to pass over a snapshot.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<DumpReport>("\
 Examples:
@@ -99,13 +100,12 @@ pub async fn run(mut args: DumpArgs, output: CommandOutput) -> Result<CommandExi
 }
 
 async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -> Result<CommandExit, CliError> {
-    let resolved = Box::pin(ResolvedFolders::of(session, &args.address, &[])).await?;
-    let record = &resolved.snapshot;
-    let view = session.catalog.view(record).await?;
+    let tree = session.tree_of(session.resolve_to_restore(&args.address, &[]).await?).await?;
+    let (record, snapshot) = (tree.state.snapshot(), &tree.snapshot);
+    let view = tree.view(&session.catalog).await?;
     let path = args.address.path.as_deref().unwrap_or(StoredPath::new("/"));
-    let snapshot = view.open_snapshot(record.commit.object).await.map_err(selection::unreadable_snapshot)?;
-    session.cautions.show_failed_dumps(&snapshot);
-    let entry = view.require_entry(&snapshot, path).await?;
+    session.cautions.show_failed_dumps(snapshot);
+    let entry = view.require_entry(snapshot, path).await?;
     let format = choose_format(args, path, &entry)?;
     if let (Some(ArchiveFormat::Tar), Some(target)) = (format, &args.target) {
         refuse_compressed_name(target)?;
@@ -114,10 +114,10 @@ async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -
     if is_shown {
         check_for_terminal(path, &entry, format)?;
     }
-    let export = SnapshotExport::of_entry(view, &snapshot, path, entry, format)?;
-    let mut export = node_web::archive_with_parts(export, &session.catalog, &resolved.state, path).await?;
-    for part in &resolved.state.parts {
-        output.status(&other_jobs::supplied_note(part).text);
+    let flaws = view.flaws(snapshot, path, &|_| true).await?;
+    let mut export = SnapshotExport::of_entry(view, snapshot, path, entry, format)?;
+    for layer in &tree.state.layers[1..] {
+        output.status(&layers::supplied_note(layer));
     }
     match &args.target {
         Some(target) => write_file(&mut export, target).await?,
@@ -130,8 +130,6 @@ async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -
     }
 
     let summary = export.summary();
-    let attribute_problems = summary.never_saved.listed.iter().filter(|problem| problem.is_about_attributes());
-    let never_saved = summary.never_saved.count.saturating_sub(attribute_problems.clone().count() as u64);
     if let Some(target) = &args.target {
         let report = DumpReport {
             snapshot: record.id.to_string(),
@@ -142,7 +140,7 @@ async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -
             bytes: summary.bytes,
             skipped: summary.skipped.count + summary.sockets,
             problems: FileError::list(&summary.skipped.listed),
-            never_saved,
+            never_saved: flaws.count,
         };
         output.result(report, || {
             format!(
@@ -156,7 +154,9 @@ async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -
     if summary.withheld.count > 0 {
         session.cautions.show(&SnapshotCaution::Withheld);
     }
-    run_result::note_never_saved(never_saved, output);
+    run_result::flaw_warnings(&flaws).for_each(|warning| output.note(&warning));
+    let attribute_problems =
+        snapshot.attribute_problems().filter(|problem| StoredPath::new(&problem.path).starts_with(path));
     for problem in attribute_problems.take(ATTRIBUTE_WARNINGS_MAX) {
         let reason = escape_controls(&problem.reason);
         output.note(&format!("Warning: {} is in the snapshot, but {reason}.", safe_path(&problem.path)));
@@ -168,11 +168,7 @@ async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -
         ));
     }
     let exit = run_result::report_file_errors(&summary.skipped, "left out", output);
-    resolved.warn(session, args.address.path.as_deref(), &[]);
-    for (_, part) in resolved.left_out() {
-        session.cautions.show_worded(other_jobs::lacking_warning(part));
-    }
-    Ok(if resolved.state.is_complete() { exit } else { CommandExit::FileErrors })
+    Ok(if flaws.count == 0 { exit } else { CommandExit::FileErrors })
 }
 
 /// Returns the archive format, or `None` for the content of a file.

@@ -18,9 +18,10 @@ use serde::Serialize;
 
 /// Browse all snapshots as a read-only file system.
 ///
-/// DIR gets the directories `ids` and `snapshots`, which hold the snapshots by id and by time, and a link `latest`.
-/// Data is downloaded when it is read. The command runs until Ctrl-C, SIGTERM or `fusermount3 -u DIR`. The exit code is
-/// 3 if any read failed, or if a newer snapshot than `latest` exists and cannot be read.
+/// DIR gets the directories `ids` and `snapshots`, which hold the snapshots by id and by time, and a link `latest` to the
+/// newest files of all jobs. Data is downloaded when it is read. The command runs until Ctrl-C, SIGTERM or
+/// `fusermount3 -u DIR`. The exit code is 3 if any read failed or gave a torn file, if a listed directory lacks a file
+/// that no backup could read, or if a snapshot that `latest` needs cannot be read.
 ///
 /// New snapshots appear by themselves. With --from-storage, mount again to see them.
 #[derive(Debug, clap::Args)]
@@ -81,7 +82,7 @@ async fn serve(
         return Ok(CommandExit::Success);
     }
     output.note(&format!(
-        "Some reads failed; see the warnings above. {} lists damaged files.",
+        "Some reads failed or were incomplete; see the warnings above. {} lists damaged files.",
         command!("nuthatch verify --read-data")
     ));
     Ok(CommandExit::FileErrors)

@@ -16,13 +16,14 @@ use node_session::{
     reader::{ReadArgs, ReaderSession},
     render::run_result::{RunFailureJson, stopped_error},
     selection::no_match_error,
+    storage::recovery::is_built_in,
     terminal::{
         json_help,
         output::CommandOutput,
         progress::{ProgressLabel, run_cancellable},
     },
 };
-use protocol::replicated::SnapshotRecord;
+use protocol::{record::Storage, replicated::SnapshotRecord};
 use repo::{CancellationToken, DamageImpact, ReadData, ReportedDamage, RunProgress, VerifyReport};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -31,12 +32,14 @@ use serde::Serialize;
 const DAMAGES_PRINTED_MAX: usize = 20;
 /// The number of sampled packs that are printed as text.
 const PACKS_PRINTED_MAX: usize = 20;
+/// The data that is read from a bucket by default. It takes seconds, and costs a few cents at most.
+const SAMPLE_BYTES: u64 = 256_000_000;
 
 /// Check that snapshots can be restored.
 ///
-/// By default, only the structure is checked: commits, trees, indexes, the header and table of contents of every pack,
-/// and the location of every chunk. --read-data also downloads and decrypts every chunk. --sample limits that to a
-/// random set of packs, which differs each time, so that regular checks eventually cover them all.
+/// It checks the structure: commits, trees, indexes, the header and table of contents of every pack, and the location
+/// of every chunk. It also reads and decrypts data: all of it from a directory or the built-in storage, and a random
+/// sample of about 256 MB from a bucket, where downloads cost money. The last line says how much was read.
 ///
 /// On a machine without an agent, a verification of all snapshots counts as its passed check.
 #[derive(Debug, clap::Args)]
@@ -44,7 +47,8 @@ const PACKS_PRINTED_MAX: usize = 20;
 Examples:
   nuthatch verify
   nuthatch verify latest --read-data
-  nuthatch verify --read-data --sample 5%
+  nuthatch verify --sample 5%
+  nuthatch verify --no-read-data
 
 If damage is found, the exit code is 1 and `ok` is false. In JSON, `cost` says
 what a damaged object makes unrestorable: nothing, files or snapshot."))]
@@ -52,11 +56,14 @@ pub struct VerifyCommandArgs {
     /// The snapshot: an id prefix, `latest` or `latest~N`. Default: all snapshots that match the options.
     #[arg(value_name = "SNAPSHOT")]
     snapshot: Option<SnapshotRef>,
-    /// Also download and decrypt all data.
+    /// Download and decrypt all data, also from a bucket.
     #[arg(long)]
     read_data: bool,
-    /// Read only this fraction of the packs, chosen at random, such as `5%` or `1/20`.
-    #[arg(long, value_name = "PART", value_parser = parse_fraction, requires = "read_data")]
+    /// Check only the structure, which is quick, but does not find damaged file contents.
+    #[arg(long, conflicts_with_all = ["read_data", "sample"])]
+    no_read_data: bool,
+    /// Read this fraction of the packs, such as `5%` or `1/20`. They are chosen anew each time.
+    #[arg(long, value_name = "PART", value_parser = parse_fraction)]
     sample: Option<f64>,
     #[command(flatten)]
     download: DownloadArgs,
@@ -65,10 +72,12 @@ pub struct VerifyCommandArgs {
 }
 
 impl VerifyCommandArgs {
-    fn data_to_read(&self) -> ReadData {
+    fn data_to_read(&self, storage: Option<&Storage>) -> ReadData {
+        let is_on_disk = |storage: &Storage| is_built_in(storage) || storage.endpoint.starts_with("file://");
         match self.sample {
-            _ if !self.read_data => ReadData::Nothing,
+            _ if self.no_read_data => ReadData::Nothing,
             Some(fraction) if fraction < 1.0 => ReadData::Sample(fraction),
+            None if !self.read_data && !storage.is_some_and(is_on_disk) => ReadData::Bounded(SAMPLE_BYTES),
             _ => ReadData::All,
         }
     }
@@ -196,7 +205,7 @@ async fn verify(
     {
         tracing::warn!(%failure, "the passed check could not be reported to the orchestrators");
     }
-    output.result(report, || summary_text(&findings, args.read_data, seconds));
+    output.result(report, || summary_text(&findings, !args.no_read_data, seconds));
     if args.sample.is_some() {
         note_sample(&findings, output);
     }
@@ -215,8 +224,10 @@ async fn select_snapshots(
     args: &VerifyCommandArgs,
 ) -> Result<(Vec<SnapshotRecord>, Vec<SnapshotRecord>), CliError> {
     if let Some(reference) = &args.snapshot {
-        let snapshot = session.resolve(&reference.clone().into(), &[]).await?;
-        return Ok((vec![snapshot], Vec::new()));
+        let state = session.resolve_state(&reference.clone().into(), &[]).await?;
+        let first = state.snapshot().clone();
+        let records = state.layers.into_iter().map(|layer| layer.record);
+        return Ok(records.partition(|record| (record.client, record.repository) == (first.client, first.repository)));
     }
     let (current, skipped) = partition_current(session.records().await?);
     let filter = session.catalog.filter();
@@ -237,8 +248,12 @@ async fn run_verification(
     let progress = Arc::new(RunProgress::default());
     let cancel = CancellationToken::new();
     let shown = ProgressLabel { verb: "verifying", transfer_verb: "fetched", bytes_total: None };
-    let verification =
-        reader.verify(snapshots, args.data_to_read(), args.download.limits(), progress.clone(), cancel.clone());
+    if let Some(snapshot) = snapshots.last() {
+        // This only finds the storage. The verification reports a failure.
+        _ = reader.context_to_read(snapshot).await;
+    }
+    let read_data = args.data_to_read(reader.last_storage().as_ref());
+    let verification = reader.verify(snapshots, read_data, args.download.limits(), progress.clone(), cancel.clone());
     let done = run_cancellable(output, clock, shown, &progress, &cancel, Box::pin(verification)).await?;
     done.map_err(stopped_error("verification", "Nothing was changed. You can run it again at any time."))
 }
@@ -311,13 +326,15 @@ fn summary_text(findings: &VerifyReport, read_data: bool, seconds: f64) -> Strin
     let read = if read_data && is_all_inline {
         "; the files are stored inside their directories, and were read and decrypted with them".to_owned()
     } else if read_data {
-        format!(
-            "; {} read and decrypted from {}",
-            human::bytes(findings.bytes_read),
-            human::counted(findings.packs_read, "pack")
-        )
+        let whole = if findings.bytes_read < findings.bytes {
+            format!(" of {}", human::bytes(findings.bytes))
+        } else {
+            String::new()
+        };
+        let packs = human::counted(findings.packs_read, "pack");
+        format!("; {}{whole} read and decrypted from {packs}", human::bytes(findings.bytes_read))
     } else {
-        String::new()
+        "; no file contents were read".into()
     };
     format!(
         "{} in {} ({}, {} in {}{read}) in {}",

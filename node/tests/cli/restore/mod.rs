@@ -11,6 +11,7 @@ pub mod job_snapshots;
 mod moment_model;
 mod moments;
 pub mod mount;
+mod moved;
 pub mod my_backups;
 pub mod new_system;
 pub mod other_machines;

@@ -72,13 +72,9 @@ fn command_adds_the_other_job(fleet: &Fleet, main: &serde_json::Value) {
     restore("out", &[]).fails(1, "invalid", &["poster.psd"]);
     assert!(!fleet.path("out/note").exists());
 
-    // --delete reads one snapshot, and leaves the other job's files alone.
     put(&fleet.path("out/extra"), "new");
-    let deleted = restore("out", &["--overwrite", "always", "--delete", "--yes"]);
-    assert_eq!((deleted.code, &deleted.json()["cautions"][0]["kind"]), (3, &json!("part_in_other_job")));
-    assert_eq!(fs::read_to_string(fleet.path("out/art/poster.psd")).unwrap(), "edited");
+    restore("out", &["--overwrite", "always", "--delete", "--yes"]).well();
     assert!(!fleet.path("out/extra").exists());
-    restore("out", &["--overwrite", "always"]).well();
     assert_whole(&fleet.path("out"));
 
     assert_eq!(restore("art", &["--path", "art"]).well()["files"], 1);
@@ -90,12 +86,10 @@ fn command_adds_the_other_job(fleet: &Fleet, main: &serde_json::Value) {
     tar::Archive::new(fs::File::open(fleet.path("work.tar")).unwrap()).unpack(fleet.path("unpacked")).unwrap();
     assert_whole(&fleet.path("unpacked/work"));
 
-    // An id means one snapshot, and its warning has the command for all jobs.
+    // An id means one snapshot.
     let by_id = format!("{}:{}", main.as_str().unwrap(), fleet.file("source/work"));
-    let one = fleet.client("a", &["restore", &by_id, &fleet.file("one")]).well();
-    assert!(fleet.path("one/art/deleted.psd").exists());
-    follow(fleet, one["cautions"][0]["message"].as_str().unwrap(), "all");
-    assert_whole(&fleet.path("all"));
+    assert_eq!(fleet.client("a", &["restore", &by_id, &fleet.file("one")]).well()["cautions"], json!([]));
+    assert!(fleet.path("one/art/deleted.psd").exists() && !fleet.path("one/note").exists());
 }
 
 /// Runs the restore that a caution advises, into this directory.
@@ -110,7 +104,7 @@ fn page_adds_the_other_job(fleet: &Fleet, hourly: &str) {
     let web = Web::start_my_backups(command);
     let work = fleet.file("source/work");
     let preview = web.get(&format!("/restore/confirm?snapshot={hourly}&path={work}"));
-    let preview = preview.is(200, &["of the job main, supplies", "latest:"]);
+    let preview = preview.is(200, &["latest:"]);
     let archive = web.get(&format!("/restore/download/tar?snapshot={hourly}&path={work}"));
     assert!(!archive.is(200, &["work/art/poster.psd"]).body.contains("nuthatch-missing-files.txt"));
     web.post("/restore/jobs", &[("snapshot", hourly), ("path", &work)]).is(303, &[]);

@@ -56,10 +56,11 @@ fn the_strip_leads_to_each_day_and_time_and_keeps_the_folder() {
     assert!(!newest.body.contains("id=\"later\"") && !newest.body.contains("<select"));
     assert!(!follow(&web, &newest, ">08:00<").is(200, &[">day-16<"]).body.contains(">evening<"));
 
-    // The last snapshot of that day lacks the folder.
-    let day_before = follow(&web, &newest, "2026-01-15\"><").is(200, &[">day-15<", "Snapshot · /opt"]);
+    // The last backup of that day is of another folder, and the machine then has both.
+    let day_before = follow(&web, &newest, "2026-01-15\"><").is(200, &[">day-15<", "\">20:00<"]);
     assert!(!day_before.body.contains(">day-16<") && !day_before.body.contains(">elsewhere<"));
-    follow(&web, &day_before, ">20:00<").is(200, &["<h1>opt</h1>", ">docs<"]);
+    let evening = day_before.between("data-snapshot=\"", "\"");
+    web.get(&format!("/restore?snapshot={evening}")).is(200, &[">opt<", ">srv<"]);
 
     let first = follow(&web, &newest, "id=\"earlier\"").is(200, &[">day-01<"]);
     assert!(!first.body.contains(">day-03<") && !first.body.contains("id=\"earlier\""));

@@ -128,6 +128,17 @@ impl Web {
         self.send(&format!("GET {}{path}", self.base), &[("host", &self.host), ("cookie", &self.cookie)], "")
     }
 
+    /// The bytes of a download. HTTP/1.0 has no chunks.
+    pub fn download(&self, path: &str) -> Vec<u8> {
+        let mut stream = TcpStream::connect(&self.host).unwrap();
+        write!(stream, "GET {}{path} HTTP/1.0\r\nhost: {}\r\ncookie: {}\r\n\r\n", self.base, self.host, self.cookie)
+            .unwrap();
+        let mut reply = Vec::new();
+        stream.read_to_end(&mut reply).unwrap();
+        assert!(reply.starts_with(b"HTTP/1.0 200"), "{}", String::from_utf8_lossy(&reply));
+        reply.split_off(reply.windows(4).position(|bytes| bytes == b"\r\n\r\n").unwrap() + 4)
+    }
+
     pub fn post(&self, path: &str, form: &[(&str, &str)]) -> Reply {
         let origin = format!("http://{}", self.host);
         let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();

@@ -98,3 +98,32 @@ fn changes_are_listed_and_only_ticked_entries_are_restored_or_downloaded() {
     }
     assert_eq!(["unticked", "fresh/new"].map(|name| fs::read_to_string(file(name)).unwrap()), ["newer"; 2]);
 }
+
+#[test]
+fn long_ticks_and_names_with_brackets_work() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual"]);
+    fleet.enroll("a", &fleet.token(&[])).well();
+    let names: Vec<String> = (0..295).map(|number| format!("{number} {}", "отчёт".repeat(20))).collect();
+    for name in names.iter().map(String::as_str).chain(["Report [final] v2.docx"]) {
+        put(&fleet.path("source/docs").join(name), "text");
+    }
+    let id = fleet.back_up("a").well()["snapshot"].as_str().unwrap().to_owned();
+    let mut command = nuthatch();
+    command.args(["web", "--json", "--home", &fleet.file("none"), "--data-dir", &fleet.file("a")]);
+    let web = Web::start_my_backups(command);
+    web.get("/restore/search?pattern=Report+%5Bfinal%5D").is(200, &["1 result in", "Report [final] v2.docx"]);
+
+    let folder = fleet.file("source/docs");
+    let send = |then: &str| {
+        let form = [("snapshot", &*id), ("path", &*folder), ("then", then)].into_iter();
+        web.post("/restore/ticked", &Vec::from_iter(form.chain(names.iter().map(|name| ("pick", &**name)))))
+    };
+    let redirect = send("confirm").is(303, &[]);
+    let query = redirect.header("location").split_once('?').unwrap().1;
+    assert!(query.len() < 1000, "{query}");
+    web.get(&format!("/restore/confirm?{query}")).is(200, &["Restore 295 items of docs"]);
+    let zip = web.download(&format!("/restore/download/zip?{query}"));
+    assert_eq!(zip::ZipArchive::new(std::io::Cursor::new(zip)).unwrap().len(), 295);
+    web.get(&format!("/restore/confirm?{query}0")).is(400, &["expired"]);
+    send("jobs").is(400, &[]);
+}

@@ -117,7 +117,7 @@ impl MyBackupsPage {
             folders: status.folders.iter().map(|folder| escape_controls(folder).into_owned()).collect(),
             jobs: JobRow::all(&status.jobs(), status.paused_until(), now),
             may_restore: page.has_restore() && status.rights.allows(LocalRight::Restore),
-            may_back_up: is_usable(LocalRight::Backup) && !is_busy,
+            may_back_up: is_usable(LocalRight::Backup) && status.is_connected && !is_busy,
             may_pause: is_usable(LocalRight::Pause) && status.paused_by_user.is_none(),
             may_resume: is_usable(LocalRight::Pause) && status.paused_by_user.is_some(),
         };

@@ -66,6 +66,7 @@ pub(super) async fn show(
     let chosen = state.snapshot_or_latest(&address).await?;
     let Some(chosen) = chosen else { return Ok(Redirect::to(&format!("{}/restore", page.base)).into_response()) };
     let id = chosen.record.id;
+    let tree = state.catalog.machine_after(&chosen).await?;
     let records: Vec<SnapshotRecord> = listing.iter().map(|listed| listed.record.clone()).collect();
 
     let mut summary = None;
@@ -76,11 +77,11 @@ pub(super) async fn show(
         let after = chosen.contents?;
         let additions = repo::find_added_data(&view, &before, &after).await?;
         let since = human::time(previous.record.taken_at());
-        summary = Some(format!("{} of data were added since the snapshot of {since}.", human::bytes(additions.bytes)));
+        summary = Some(format!("{} of data were added since the backup of {since}.", human::bytes(additions.bytes)));
         rows = additions.largest.iter().map(|addition| addition_row(&id, addition)).collect();
     }
     render(&AdditionsPage {
-        frame: state.frame_of(&id, None).await?,
+        frame: state.frame_of(&tree, None).await?,
         snapshot: id,
         time: human::time(chosen.record.taken_at()),
         summary,

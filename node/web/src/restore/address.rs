@@ -1,22 +1,24 @@
-//! The representation of a snapshot and a path in links and forms.
+//! The representation of a moment and a path in links and forms.
 //!
 //! A path is arbitrary bytes, but a form field carries only UTF-8 and normalizes line breaks. Paths therefore have an
 //! inner encoding, in which `%XX` stands for a percent sign, a control character or a byte that is not UTF-8.
 
+use actors_client::snapshots::FolderState;
 use data_encoding::HEXLOWER_PERMISSIVE;
+use node_session::selection::moment;
 use protocol::{
     ids::SnapshotId,
     path::{Component, OsStr, OsStrExt as _, OsString, OsStringExt as _, Path, PathBuf, shown},
 };
 use serde::Deserialize;
 
-use crate::error::PageError;
+use crate::{command::CommandLine, error::PageError};
 
 /// The query or form of a Restore page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct EntryAddress {
-    /// The full id, or nothing for the newest.
+    /// The full id of the snapshot with which the moment ends, or nothing for the newest.
     pub(super) snapshot: String,
     /// The absolute path, in the inner encoding.
     pub(super) path: String,
@@ -67,24 +69,19 @@ impl EntryAddress {
 
 /// The error for an address that no page has produced.
 pub(super) fn malformed_address() -> PageError {
-    PageError::invalid("this address does not name a snapshot and an absolute path")
+    PageError::invalid("this address does not name a backup and an absolute path")
         .hint("Open the Restore page, and search for the file or browse to it.")
 }
 
-/// The `SNAPSHOT:PATH` argument of a command.
-pub(super) fn command_argument(snapshot: &SnapshotId, path: &Path) -> OsString {
-    argument_with_path(&snapshot.short().to_string(), path)
-}
-
-/// The `latest:PATH` argument of a command.
-pub(super) fn latest_argument(path: &Path) -> OsString {
-    argument_with_path("latest", path)
-}
-
-fn argument_with_path(snapshot: &str, path: &Path) -> OsString {
-    let mut argument = OsString::from(format!("{snapshot}:"));
+/// Adds the arguments with which a command reads `path` in a state.
+pub(super) fn with_source(command: CommandLine, state: &FolderState, path: &Path) -> CommandLine {
+    let is_merged = state.layers.len() > 1;
+    let mut argument = OsString::from(if is_merged { "latest".into() } else { state.snapshot().id.short() } + ":");
     argument.push(&*shown(path));
-    argument
+    match moment::at_value(state.moment).filter(|_| is_merged) {
+        Some(value) => command.arg(argument).option("--at", value),
+        None => command.arg(argument),
+    }
 }
 
 /// A name or a path as snapshots store it.

@@ -1,6 +1,6 @@
-//! The page of the differences between two snapshots. Ticked entries are restored from the earlier one.
+//! The page of the differences between two moments. Ticked entries are restored from the earlier one.
 
-use actors_client::snapshots::{ListedSnapshot, predecessor};
+use actors_client::snapshots::ListedSnapshot;
 use askama::Template;
 use axum::{
     extract::Query,
@@ -10,7 +10,6 @@ use node_host::{human, text::safe_path};
 use protocol::{
     ids::SnapshotId,
     path::{OsStrExt as _, Path, PathBuf},
-    replicated::SnapshotRecord,
 };
 use repo::{ChangeKind, PathChange};
 use serde::Deserialize;
@@ -173,23 +172,26 @@ impl ChangeCollector<'_> {
     }
 }
 
-/// The two snapshots to compare, the earlier one first: `chosen`, and the snapshot `since` or else its predecessor.
-/// Both are `chosen` if it has no predecessor.
+/// The two moments to compare, the earlier one first: `chosen`, and `since` or else the moment before the folder's last
+/// backup. Both are `chosen` if there is none.
 async fn snapshots_to_compare(
     state: &RestorePagesState,
     chosen: ListedSnapshot,
     since: &str,
+    folder: &Path,
 ) -> Result<(ListedSnapshot, ListedSnapshot), PageError> {
     let other = if since.is_empty() {
-        let records: Vec<SnapshotRecord> =
-            state.snapshots().await?.iter().map(|listed| listed.record.clone()).collect();
-        let previous = predecessor(&records, &chosen.record).and_then(|record| state.catalog.get(&record.id));
-        previous.unwrap_or_else(|| chosen.clone())
+        let listing = state.snapshots().await?;
+        let up_to_chosen = listing.iter().rev().skip_while(|listed| listed.record.id != chosen.record.id);
+        let counts = |listed: &ListedSnapshot| listed.record.id == chosen.record.id || listed.can_be_latest();
+        let mut backups = up_to_chosen
+            .filter(|listed| counts(listed) && is_comparable(listed, &chosen) && display::covers(listed, folder));
+        backups.nth(1).unwrap_or(&chosen).clone()
     } else {
         state.snapshot(&EntryAddress { snapshot: since.into(), ..EntryAddress::default() }).await?
     };
     if !is_comparable(&other, &chosen) {
-        return Err(PageError::invalid("these snapshots are in different storages, or were made under different keys")
+        return Err(PageError::invalid("these backups are in different storages, or were made under different keys")
             .hint("Go back, and choose another pair."));
     }
     Ok(if other.record.taken_at() <= chosen.record.taken_at() { (other, chosen) } else { (chosen, other) })
@@ -207,18 +209,14 @@ pub(super) async fn show(
 ) -> Result<Response, PageError> {
     let chosen = state.snapshot_or_latest(&address).await?;
     let Some(chosen) = chosen else { return Ok(Redirect::to(&format!("{}/restore", page.base)).into_response()) };
-    let (earlier, later) = snapshots_to_compare(&state, chosen, &comparison.since).await?;
+    let folder = if address.path.is_empty() { sources_folder(&state, &chosen).await? } else { address.path()? };
+    let (earlier, later) = snapshots_to_compare(&state, chosen, &comparison.since, &folder).await?;
     let earlier_id = earlier.record.id;
     let later_id = later.record.id;
-    let sources = [display::sources(&earlier), display::sources(&later)].concat();
-    let folder =
-        if address.path.is_empty() { sources_folder(&state, &later, &sources).await? } else { address.path()? };
-
-    // Only the view of the snapshot that was stored last is sure to have the index of both.
-    let stored_last = if earlier.record.commit.lease > later.record.commit.lease { &earlier } else { &later };
-    let view = state.catalog.view(&stored_last.record).await?;
-    let before = earlier.contents.clone()?;
-    let after = later.contents.clone()?;
+    let before = state.catalog.machine_after(&earlier).await?;
+    let after = state.catalog.machine_after(&later).await?;
+    let sources = [&before, &after].map(|tree| display::sources_of(&tree.snapshot)).concat();
+    let view = before.view_with(&after, &state.catalog).await?;
     let mut collector = ChangeCollector {
         folder: &folder,
         snapshots: [earlier_id, later_id],
@@ -231,7 +229,7 @@ pub(super) async fn show(
         has_more: false,
     };
     let mut visit = |change: &PathChange<'_>| collector.visit(change);
-    repo::compare_snapshots(&view, &before, &after, &folder, &mut visit).await?;
+    repo::compare_snapshots(&view, &before.snapshot, &after.snapshot, &folder, &mut visit).await?;
 
     let query = |hidden: bool, skip: usize| {
         let address = EntryAddress { hidden, ..EntryAddress::new(&later_id, &folder) };
@@ -242,7 +240,9 @@ pub(super) async fn show(
     let comparable: Vec<ListedSnapshot> =
         listing.iter().filter(|other| is_comparable(other, &later)).cloned().collect();
     let diff = page.client_command("snapshot diff").arg(earlier_id.short()).arg(later_id.short()).arg(&folder);
-    let frame = state.frame_of(&later_id, None).await?;
+    // The command compares two single snapshots.
+    let is_equivalent = before.state.layers.len() == 1 && after.state.layers.len() == 1;
+    let frame = state.frame_of(&after, None).await?;
     render(&ChangesPage {
         frame,
         name: display::entry_name(&folder),
@@ -259,18 +259,14 @@ pub(super) async fn show(
         previous: (skip > 0).then(|| query(address.hidden, skip.saturating_sub(ROWS_MAX))),
         next: collector.has_more.then(|| query(address.hidden, skip.saturating_add(ROWS_MAX))),
         rows: collector.rows,
-        commands: vec![("Compare", diff)],
+        commands: Vec::from_iter(is_equivalent.then_some(("Compare", diff))),
         page,
     })
 }
 
 /// The deepest folder that contains all sources. If the only source is a file, that is its parent.
-async fn sources_folder(
-    state: &RestorePagesState,
-    snapshot: &ListedSnapshot,
-    sources: &[&Path],
-) -> Result<PathBuf, PageError> {
-    let path = common_ancestor(sources);
+async fn sources_folder(state: &RestorePagesState, snapshot: &ListedSnapshot) -> Result<PathBuf, PageError> {
+    let path = common_ancestor(&display::sources_of(&state.catalog.machine_after(snapshot).await?.snapshot));
     let item = state.item(&EntryAddress::new(&snapshot.record.id, &path)).await?;
     if display::is_folder(&item.entry) {
         return Ok(path);

@@ -139,9 +139,8 @@ impl ConfirmRestorePage {
         in_place: bool,
     ) -> Result<Self, PageError> {
         let dry_run_result = if in_place { Box::pin(dry_run(state, plan)).await } else { Ok(DryRunChanges::default()) };
-        let SnapshotItem { snapshot, path, .. } = item;
-        let mut frame = state.frame_of(&snapshot.id, Some(path)).await?;
-        frame.notices.extend_from_slice(&plan.notices);
+        let SnapshotItem { moment, snapshot, path, .. } = item;
+        let mut frame = state.frame_of_item(item).await?;
         let space = SpaceCheck::new(&mut **state.catalog.lock_reader().await?, &plan.requests).await;
         frame.notices.extend(space.shortage().await.map(|text| display::caution_notice(shortage_warning(&text), None)));
         if dry_run_result.as_ref().is_ok_and(|changes| changes.has_withheld) {
@@ -150,14 +149,14 @@ impl ConfirmRestorePage {
         Ok(Self {
             page,
             frame,
-            crumbs: display::crumbs(&snapshot.id, path),
-            address: EntryAddress::new(&snapshot.id, path),
+            crumbs: display::crumbs(moment, path),
+            address: EntryAddress::new(moment, path),
             picked: item.picked_paths().iter().map(safe_path).collect(),
-            picks: TickedPaths(item.picked_paths()).query(),
+            picks: state.ticks.keep(TickedPaths(item.picked_paths())),
             in_place,
             is_outdated: false,
             row: item.row(),
-            backed_up: format!("{} from {}", snapshot.id.short(), human::time(snapshot.taken_at())),
+            backed_up: human::time(snapshot.taken_at()),
             destination: safe_path(&plan.destination),
             unwritable: plan.unwritable.as_deref().map(safe_path),
             error: dry_run_result.as_ref().err().cloned(),

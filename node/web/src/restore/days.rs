@@ -1,19 +1,18 @@
-//! The strip of days on which snapshots were taken, and the times of the chosen day. Every choice is a link.
+//! The strip of days on which backups were made, and the times of the chosen day. Every choice is a link.
 
 use std::collections::BTreeMap;
 
-use actors_client::snapshots::{ListedSnapshot, listed_job_names};
-use control::snapshots::has_named_job;
+use actors_client::snapshots::ListedSnapshot;
 use jiff::civil::Date;
-use node_host::{human, text::safe_path};
-use protocol::path::Path;
+use node_host::human;
+use protocol::{path::Path, time::UnixMillis};
 
-use super::{address::EntryAddress, display, folder::common_ancestor};
+use super::{address::EntryAddress, display};
 
 /// The days in the strip. They fit side by side on a wide screen, and the keyboard passes them quickly.
 const STRIP_DAYS: usize = 14;
 
-/// The part of a folder's page that chooses its snapshot.
+/// The part of a folder's page that chooses its moment.
 pub(super) struct DayStrip {
     /// Newest first.
     pub(super) days: Vec<DayLink>,
@@ -22,19 +21,14 @@ pub(super) struct DayStrip {
     pub(super) earlier: Option<String>,
     /// The chosen day, as `2027-01-31`.
     pub(super) date: String,
-    /// The snapshots of that day, in one row for each set of sources.
-    pub(super) rows: Vec<TimeRow>,
+    /// The backups of that day, newest first.
+    pub(super) times: Vec<TimeLink>,
 }
 
 pub(super) struct DayLink {
     pub(super) date: Date,
     pub(super) query: String,
     pub(super) is_selected: bool,
-}
-
-pub(super) struct TimeRow {
-    pub(super) label: String,
-    pub(super) times: Vec<TimeLink>,
 }
 
 pub(super) struct TimeLink {
@@ -52,6 +46,8 @@ pub(super) struct SnapshotCalendar<'a> {
     by_day: BTreeMap<Date, Vec<&'a ListedSnapshot>>,
     selected: &'a ListedSnapshot,
     folder: &'a Path,
+    /// The time of the first complete backup of the folder.
+    first_covered: Option<UnixMillis>,
     /// The request, whose order and hidden entries each link keeps.
     address: &'a EntryAddress,
 }
@@ -79,7 +75,8 @@ impl<'a> SnapshotCalendar<'a> {
         for listed in listing {
             by_day.entry(day_of(listed)).or_default().push(listed);
         }
-        Self { listing, by_day, selected, folder, address }
+        let first = listing.iter().find(|listed| listed.can_be_latest() && display::covers(listed, folder));
+        Self { listing, by_day, selected, folder, first_covered: first.map(|first| first.record.taken_at()), address }
     }
 
     /// The query of the last day with a snapshot up to `date`, or else of the first day.
@@ -102,67 +99,34 @@ impl<'a> SnapshotCalendar<'a> {
             let query = if is_selected { Some(self.query(self.selected)) } else { self.query_of_day(snapshots) };
             days.extend(query.map(|query| DayLink { date: **date, query, is_selected }));
         }
+        let of_day = self.by_day.get(&chosen_day).map_or(&[][..], Vec::as_slice);
         DayStrip {
             days,
             later: start.checked_sub(1).and_then(query_at),
             earlier: query_at(start + STRIP_DAYS),
             date: chosen_day.to_string(),
-            rows: self.time_rows(self.by_day.get(&chosen_day).map_or(&[], Vec::as_slice)),
+            times: of_day.iter().rev().map(|listed| self.time_link(listed, of_day)).collect(),
         }
     }
 
-    /// Leads to the day's last snapshot that has the folder, and prefers a complete one of the same job.
+    /// Leads to the day's last state.
     fn query_of_day(&self, snapshots: &[&ListedSnapshot]) -> Option<String> {
-        let job = self.selected.record.commit.series.job();
-        let rank = |listed: &&&ListedSnapshot| {
-            (self.has_folder(listed), listed.can_be_latest(), listed.record.commit.series.job() == job)
-        };
-        snapshots.iter().max_by_key(rank).map(|listed| self.query(listed))
+        snapshots.iter().max_by_key(|listed| listed.can_be_latest()).map(|listed| self.query(listed))
     }
 
-    fn has_folder(&self, listed: &ListedSnapshot) -> bool {
-        display::sources(listed).iter().any(|source| source.starts_with(self.folder) || self.folder.starts_with(source))
-    }
-
-    /// A snapshot of other folders opens at its own sources.
+    /// A moment at which the folder had no backup opens at its own sources.
     fn query(&self, listed: &ListedSnapshot) -> String {
-        let keeps_folder = self.has_folder(listed) || listed.contents.is_err();
+        let is_after_first =
+            listed.can_be_latest() && self.first_covered.is_some_and(|first| first <= listed.record.taken_at());
+        let keeps_folder = is_after_first || display::covers(listed, self.folder) || listed.contents.is_err();
         let folder = if keeps_folder { self.folder } else { Path::new("") };
         let EntryAddress { by_size, hidden, .. } = *self.address;
         EntryAddress { by_size, hidden, ..EntryAddress::new(&listed.record.id, folder) }.query()
     }
 
-    fn time_rows(&self, snapshots: &[&ListedSnapshot]) -> Vec<TimeRow> {
-        let mut groups: Vec<Vec<&ListedSnapshot>> = Vec::new();
-        for listed in snapshots.iter().rev() {
-            match groups.iter_mut().find(|group| group[0].record.commit.series == listed.record.commit.series) {
-                Some(group) => group.push(listed),
-                None => groups.push(vec![listed]),
-            }
-        }
-        let has_jobs = has_named_job(self.listing.iter().map(|listed| &listed.record));
-        let names = has_jobs.then(|| listed_job_names(self.listing));
-
-        let mut rows = Vec::new();
-        for group in &groups {
-            let mut parts = vec![
-                names.as_ref().map_or("Snapshot".into(), |names| format!("Job {}", names.label(&group[0].record))),
-            ];
-            if groups.len() > 1 {
-                parts.push(safe_path(&common_ancestor(&display::sources(group[0]))));
-            }
-            let times = group.iter().map(|listed| self.time_link(listed, group)).collect();
-            rows.push(TimeRow { label: parts.join(" · "), times });
-        }
-        rows
-    }
-
     fn time_link(&self, listed: &ListedSnapshot, group: &[&ListedSnapshot]) -> TimeLink {
-        let job = listed.record.commit.series.job();
-        let newest = self.listing.iter().rfind(|other| other.record.commit.series.job() == job);
-        let is_newest = newest.is_some_and(|newest| newest.record.id == listed.record.id);
         let mut parts = vec![time_of_day(listed, group)];
-        parts.extend(display::snapshot_marks(listed, is_newest));
+        parts.extend(display::snapshot_marks(listed, self.listing));
         TimeLink {
             id: listed.record.id.to_string(),
             label: parts.join(" · "),

@@ -3,17 +3,24 @@
 use actors_client::snapshots::ListedSnapshot;
 use control::snapshots::SnapshotCaution;
 use node_host::{human, text::safe_path};
-use node_session::selection::{CautionLevel, CautionWording};
+use node_session::{
+    render::run_result::flaw_sentences,
+    selection::{CautionLevel, CautionWording},
+};
 use protocol::{
     format::tree::{Entry, EntryContent},
     ids::SnapshotId,
     path::Path,
 };
+use repo::{FileProblems, Snapshot};
 
 use super::{
     address::{EntryAddress, stored_path},
     picks,
 };
+
+/// The flaws that a page names. The rest are counted.
+const FLAWS_NAMED_MAX: usize = 3;
 
 /// An entry in a list.
 pub(super) struct EntryRow {
@@ -72,13 +79,24 @@ pub(super) fn crumbs(snapshot: &SnapshotId, path: &Path) -> Vec<(String, String)
 
 /// The paths that a snapshot backed up, unless its manifest is unreadable.
 pub(super) fn sources(listed: &ListedSnapshot) -> Vec<&Path> {
-    listed.contents.iter().flat_map(|contents| &contents.manifest.paths).map(|path| stored_path(&path.0)).collect()
+    listed.contents.iter().flat_map(sources_of).collect()
 }
 
-/// The words that follow the time of a snapshot where one is chosen. `is_newest` is about its job.
-pub(super) fn snapshot_marks(listed: &ListedSnapshot, is_newest: bool) -> Vec<String> {
+/// The paths that a snapshot, or any layer of a tree, backed up.
+pub(super) fn sources_of(snapshot: &Snapshot) -> Vec<&Path> {
+    snapshot.manifest.paths.iter().map(|path| stored_path(&path.0)).collect()
+}
+
+/// Whether a snapshot backed up any part of a folder.
+pub(super) fn covers(listed: &ListedSnapshot, folder: &Path) -> bool {
+    sources(listed).iter().any(|source| source.starts_with(folder) || folder.starts_with(source))
+}
+
+/// The words that follow the time of a backup where one of `listing` is chosen.
+pub(super) fn snapshot_marks(listed: &ListedSnapshot, listing: &[ListedSnapshot]) -> Vec<String> {
+    let newest = listing.iter().rfind(|other| other.can_be_latest());
     let marks = [
-        (is_newest, "newest"),
+        (newest.is_some_and(|newest| newest.record.id == listed.record.id), "newest"),
         (!listed.record.commit.complete, "partial"),
         (listed.record.is_held(), "held"),
         (listed.record.is_after_loss(), "after an alarm"),
@@ -99,7 +117,20 @@ pub(super) struct CautionNotice {
 }
 
 pub(super) fn caution_notices(cautions: &[SnapshotCaution], path: Option<&Path>) -> Vec<CautionNotice> {
-    cautions.iter().map(|caution| caution_notice(CautionWording::of(caution), path)).collect()
+    let mut notices: Vec<CautionNotice> = Vec::new();
+    for wording in cautions.iter().map(CautionWording::on_page) {
+        if notices.iter().all(|notice| notice.wording.text != wording.text) {
+            notices.push(caution_notice(wording, path));
+        }
+    }
+    notices
+}
+
+/// The warning for files that are torn or could never be read, if there are any.
+pub(super) fn flaw_notice(flaws: &FileProblems) -> Option<CautionNotice> {
+    let text = flaw_sentences(flaws, FLAWS_NAMED_MAX).join(" ");
+    let wording = CautionWording { kind: "flawed", level: CautionLevel::Warning, text, alternative: None };
+    (flaws.count > 0).then(|| caution_notice(wording, None))
 }
 
 pub(super) fn caution_notice(wording: CautionWording, path: Option<&Path>) -> CautionNotice {

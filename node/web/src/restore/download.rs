@@ -5,7 +5,6 @@
 
 use std::io;
 
-use actors_client::snapshots::{FolderState, SnapshotCatalog};
 use axum::{
     body::Body,
     extract::Query,
@@ -13,8 +12,9 @@ use axum::{
     response::{AppendHeaders, IntoResponse as _, Response},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use node_formats::archive::{ArchiveFormat, ExportPart, SnapshotExport};
+use node_formats::archive::{ArchiveFormat, SnapshotExport};
 use node_host::text::safe_path;
+use node_session::selection::CautionWording;
 use protocol::{
     format::tree::EntryContent,
     path::{OsStrExt as _, Path, PathBuf},
@@ -77,45 +77,21 @@ async fn send_archive(
     picks: &TickedPaths,
     format: ArchiveFormat,
 ) -> Result<Response, PageError> {
-    let contents = state.snapshot(address).await?.contents?;
     let item = state.item_with_picks(address, picks).await?;
-    let (_, parts) = item.folder_state(&state.catalog).await?;
-    let SnapshotItem { path, entry, view, picked, .. } = item;
-    let mut export = SnapshotExport::of_entry(view, &contents, &path, entry, Some(format))?;
+    let mut flaws = item.flaws().await?;
+    let SnapshotItem { tree, path, entry, view, picked, .. } = item;
+    for caution in &tree.cautions {
+        flaws.add(&path, CautionWording::on_page(caution).text);
+    }
+    let mut export = SnapshotExport::of_entry(view, &tree.snapshot, &path, entry, Some(format))?;
     if state.grant.is_some() {
         export = export.of_granted_folders();
     }
     if !picked.is_empty() {
-        export = export.limit_to(&contents, picked);
-    }
-    let mut export = archive_with_parts(export, &state.catalog, &parts, &path).await?;
-    for part in &parts.left_out {
-        for root in part.region.roots() {
-            export.note_in_other_job(root, &format!("it is in snapshot {}", part.record.id.short()));
-        }
-    }
-    if let Some(error) = &parts.error {
-        export.note_in_other_job(&path, &format!("another job may have more of it: {}", error.full_message()));
+        export = export.limit_to(picked);
     }
     let name = file_name(&path, Some(format));
-    Ok(attachment(&name, Body::from_stream(export.into_stream().map_err(move |error| log_failure(&path, &error)))))
-}
-
-/// Makes the archive of the directory `start` take the parts of its state from their snapshots.
-pub async fn archive_with_parts(
-    export: SnapshotExport,
-    catalog: &SnapshotCatalog,
-    state: &FolderState,
-    start: &Path,
-) -> Result<SnapshotExport, RepoError> {
-    let mut parts = Vec::new();
-    for part in &state.parts {
-        let view = catalog.view(&part.record).await?;
-        let snapshot = view.open_snapshot(part.record.commit.object).await?;
-        let start = Box::pin(repo::stored_spelling(&view, &snapshot, start)).await?;
-        parts.push(ExportPart { view, snapshot, start, region: part.region.clone() });
-    }
-    Ok(export.with_parts(state.selected_region.clone(), parts))
+    Ok(attachment(&name, Body::from_stream(export.into_stream(flaws).map_err(move |error| log_failure(&path, &error)))))
 }
 
 /// Opens the content of a regular file.

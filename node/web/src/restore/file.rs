@@ -60,8 +60,8 @@ pub(super) async fn show(
     let results = snapshots::versions(&state.catalog, &path, &never_cancelled).await?;
     let address = if address.snapshot.is_empty() {
         match newest_source(&results) {
-            Some(id) => EntryAddress::new(&id, &path),
-            None => return Err(PageError::not_found(format!("{} is not in any snapshot", safe_path(&path)))),
+            Some(id) => EntryAddress::new(&state.last_moment_with(id, &path).await, &path),
+            None => return Err(PageError::not_found(format!("{} is not in any backup", safe_path(&path)))),
         }
     } else {
         address
@@ -71,23 +71,23 @@ pub(super) async fn show(
         return Ok(Redirect::to(&format!("{}/restore?{}", page.base, address.query())).into_response());
     }
     let preview = FilePreview::of(&state, &item).await;
-    let id = item.snapshot.id;
+    let id = item.moment;
     let is_regular_file = matches!(item.entry.what, EntryContent::File { .. });
     let mut commands = vec![("List versions", page.client_command("versions").arg(&path))];
     if is_regular_file {
-        let dump = page.client_command("dump").arg(address::command_argument(&id, &path));
+        let dump = address::with_source(page.client_command("dump"), &item.state, &path);
         commands.push(("Download", dump.option("--target", super::download::file_name(&path, None))));
     }
     render(&FilePage {
-        frame: state.frame_of(&id, Some(&path)).await?,
+        frame: state.frame_of_item(&item).await?,
         name: display::entry_name(&path),
         crumbs: display::crumbs(&id, &path),
         address: EntryAddress::new(&id, &path),
         row: EntryRow::new(&id, &path, &item.entry),
-        backed_up: format!("{} from {}", id.short(), human::time(item.snapshot.taken_at())),
+        backed_up: human::time(item.snapshot.taken_at()),
         is_regular_file,
         preview,
-        versions: version_rows(&results, &id),
+        versions: version_rows(&results, &item.snapshot.id),
         unreadable: search::unreadable_warning(&results),
         commands,
         page,
@@ -104,7 +104,7 @@ fn version_rows(results: &SearchResults, selected: &SnapshotId) -> Vec<VersionRo
     let describe = |version: &PathVersion| {
         Some(VersionRow {
             row: EntryRow::new(&results.snapshot_to_restore(version)?.record.id, &path.path, &version.entry),
-            snapshots: human::counted(version.snapshots.count() as u64, "snapshot"),
+            snapshots: human::counted(version.snapshots.count() as u64, "backup"),
             is_selected: results.snapshots_of(version).any(|listed| listed.record.id == *selected),
         })
     };

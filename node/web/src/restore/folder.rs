@@ -1,18 +1,15 @@
-//! The page of a folder in one snapshot, which is also the first Restore page.
+//! The page of a folder at one moment, which is also the first Restore page.
 
-use std::collections::BTreeSet;
-
-use actors_client::snapshots::{ListedSnapshot, listed_job_names};
+use actors_client::snapshots::{ListedSnapshot, MachineTree};
 use askama::Template;
 use axum::{
     extract::Query,
     http::StatusCode,
     response::{IntoResponse as _, Redirect, Response},
 };
-use control::snapshots::{Moment, has_named_job};
+use control::snapshots::naming_last_good;
 use node_formats::archive::ArchiveFormat;
-use node_host::{human, text::safe_path};
-use node_session::selection::{CautionLevel, CautionWording};
+use node_host::human;
 use protocol::{
     codec::blob::Blob,
     format::tree::{Directory, Entry, EntryContent},
@@ -136,7 +133,9 @@ async fn show_folder(
     let Some(listed) = state.snapshot_or_latest(&address).await? else {
         return no_snapshots_page(page, state.frame_of_all().await?);
     };
-    let path = if address.path.is_empty() { common_ancestor(&display::sources(&listed)) } else { address.path()? };
+    let tree = state.catalog.machine_after(&listed).await;
+    let sources = tree.as_ref().map(|tree| display::sources_of(&tree.snapshot)).unwrap_or_default();
+    let path = if address.path.is_empty() { common_ancestor(&sources) } else { address.path()? };
     let listing = state.catalog.snapshots();
     let calendar = SnapshotCalendar::new(&listing, &listed, &path, &address);
     if !day.is_empty() {
@@ -146,51 +145,52 @@ async fn show_folder(
     }
 
     let id = listed.record.id;
-    let own = listing.iter().filter(|other| other.can_be_latest()).map(|other| &other.record);
-    let last_good = Moment::LastGood.newest_of_each_series(own);
+    let own = listing.iter().filter(|other| other.can_be_latest()).map(|other| other.record.clone());
     if address.snapshot.is_empty()
-        && listed.record.is_after_loss()
-        && let Some(good) = last_good.iter().find(|good| good.commit.series == listed.record.commit.series)
+        && let Some(good) = naming_last_good(&Vec::from_iter(own))
     {
         let [last_good, newest] = [good.id, id].map(|id| EntryAddress::new(&id, &path).query());
         return render(&WhichFilesPage { frame: state.frame_of_all().await?, page, last_good, newest });
     }
 
-    let view = state.catalog.view(&listed.record).await?;
-    let entry = match &listed.contents {
-        Ok(snapshot) => view.require_entry(snapshot, &path).await,
-        Err(error) => Err(error.clone()),
-    };
     let folder_address = EntryAddress::new(&id, &path);
-    let contents = match entry.map(|entry| entry.what) {
-        Ok(EntryContent::Directory { content }) if address.by_size => {
+    // The first page of a moment stands for all of it, also for sources that it has lost.
+    let focus = (!address.path.is_empty()).then_some(&*path);
+    let mut frame = match &tree {
+        Ok(tree) if !address.snapshot.is_empty() || focus.is_some() || !listed.can_be_latest() => {
+            state.frame_of(tree, focus).await?
+        }
+        _ => state.frame_of_all().await?,
+    };
+    let mut commands = Vec::new();
+    let listed_folder = async {
+        let tree = tree.as_ref().map_err(Clone::clone)?;
+        if address.snapshot.is_empty() && focus.is_none() {
+            frame.notices.extend(display::caution_notices(&tree.cautions, None));
+        }
+        let view = tree.view(&state.catalog).await?;
+        let EntryContent::Directory { content } = view.require_entry(&tree.snapshot, &path).await?.what else {
+            return Ok(None);
+        };
+        frame.notices.extend(display::flaw_notice(&view.flaws(&tree.snapshot, &path, &|_| true).await?));
+        commands = folder_commands(&page, tree, &path, address.by_size);
+        Ok::<_, RepoError>(Some(if address.by_size {
             list_by_size(state, &view, content, &id, &path).await?
-        }
-        Ok(EntryContent::Directory { content }) => {
-            list_by_name(state, &view, content, &listed, &path, &address).await?
-        }
-        Ok(_) => {
+        } else {
+            list_by_name(state, &view, content, &id, &sources, &path, &address).await?
+        }))
+    };
+    let contents = match listed_folder.await {
+        Ok(Some(contents)) => contents,
+        Ok(None) => {
             return Ok(Redirect::to(&format!("{}/restore/file?{}", page.base, folder_address.query())).into_response());
         }
-        // The strip of days stays on the page, because another snapshot may have the folder.
+        // The strip of days stays on the page, because another moment may have the folder.
         Err(error) if matches!(error.kind, RepoErrorKind::NotFound | RepoErrorKind::Corrupt) => {
             FolderContents { error: Some(error.into()), ..FolderContents::default() }
         }
         Err(error) => return Err(error.into()),
     };
-    let dump = page.client_command("dump").arg(address::command_argument(&id, &path));
-    let archive = |format| dump.clone().option("--target", download::file_name(&path, Some(format)));
-    let ls = page.client_command("ls").arg(id.short()).arg(&path);
-    let commands = vec![
-        ("List", if address.by_size { ls.option("--sort", "size") } else { ls }),
-        ("Download zip", archive(ArchiveFormat::Zip)),
-        ("Download tar", archive(ArchiveFormat::Tar)),
-    ];
-    // The first page of a snapshot stands for all of it, also for sources that it has lost.
-    let focus = (!address.path.is_empty()).then_some(&*path);
-    let is_first_page = address.snapshot.is_empty() && focus.is_none() && listed.can_be_latest();
-    let mut frame = if is_first_page { state.frame_of_all().await? } else { state.frame_of(&id, focus).await? };
-    frame.notices.extend(other_job_notices(&listing, &listed, &path));
     render(&FolderPage {
         frame: RestoreFrame { has_focus: focus.is_none(), ..frame },
         shows_hidden: address.hidden,
@@ -209,24 +209,19 @@ fn no_snapshots_page(page: PageContext, frame: RestoreFrame) -> Result<Response,
     render(&NoSnapshotsPage { command: page.client_command("backup"), page, frame })
 }
 
-/// Names the other jobs that back up something below the folder, because its list shows only one snapshot.
-fn other_job_notices(all: &[ListedSnapshot], shown: &ListedSnapshot, folder: &Path) -> Vec<display::CautionNotice> {
-    let mut seen_jobs = BTreeSet::from([shown.record.commit.series.job()]);
-    let mut notices = Vec::new();
-    for listed in all.iter().rev().filter(|listed| listed.can_be_latest() && !listed.record.is_after_loss()) {
-        let Ok(snapshot) = &listed.contents else { continue };
-        if !seen_jobs.insert(listed.record.commit.series.job()) {
-            continue;
-        }
-        let source = repo::sources(snapshot).find(|source| source.starts_with(folder));
-        if let Some((source, job)) = source.zip(actors_client::snapshots::job_of(snapshot)) {
-            let text = format!("This list shows one snapshot. The job {job} has its own of {}.", safe_path(&source));
-            let alternative = Some(listed.record.id);
-            let wording = CautionWording { kind: "part_in_other_job", level: CautionLevel::Note, text, alternative };
-            notices.push(display::caution_notice(wording, Some(folder)));
-        }
-    }
-    notices
+fn folder_commands(
+    page: &PageContext,
+    tree: &MachineTree,
+    path: &Path,
+    by_size: bool,
+) -> Vec<(&'static str, CommandLine)> {
+    let command = |name| address::with_source(page.client_command(name), &tree.state, path);
+    let archive = |format| command("dump").option("--target", download::file_name(path, Some(format)));
+    vec![
+        ("List", if by_size { command("ls").option("--sort", "size") } else { command("ls") }),
+        ("Download zip", archive(ArchiveFormat::Zip)),
+        ("Download tar", archive(ArchiveFormat::Tar)),
+    ]
 }
 
 /// Lists the page of a folder that `address` asks for.
@@ -234,11 +229,11 @@ async fn list_by_name(
     state: &RestorePagesState,
     view: &SnapshotView,
     directory: Directory,
-    chosen: &ListedSnapshot,
+    snapshot: &SnapshotId,
+    sources: &[&Path],
     path: &Path,
     address: &EntryAddress,
 ) -> Result<FolderContents, RepoError> {
-    let snapshot = &chosen.record.id;
     let from = &address.from;
     let query = |from: String, hidden: bool| EntryAddress { from, hidden, ..EntryAddress::new(snapshot, path) }.query();
     // One entry more than fits is read, because its name is where the next page starts.
@@ -247,7 +242,6 @@ async fn list_by_name(
     let next = first_of_next_page.map(|entry| query(address::encode(&entry.name.0), address.hidden));
     let is_paged = next.is_some() || !from.is_empty();
 
-    let sources = display::sources(chosen);
     let leads_to_source =
         |entry: &Entry| sources.iter().any(|source| source.starts_with(path.join(stored_path(&entry.name.0))));
     let is_hidden = |entry: &Entry| state.is_own_files && entry.name.0.starts_with(b".") && !leads_to_source(entry);
@@ -320,26 +314,14 @@ pub(super) fn common_ancestor(sources: &[&Path]) -> PathBuf {
     ancestors.find(|path| sources.iter().all(|source| source.starts_with(path))).unwrap_or(Path::new("/")).into()
 }
 
-/// A menu of snapshots to compare, newest first. Beyond `CHOICES_MAX`, it has only the selected snapshot and the newest of each job.
-/// A snapshot of another series than the selected one is labelled with the common folder of its sources.
+/// A menu of moments to compare, newest first. Beyond `CHOICES_MAX`, it has only the selected one.
 pub(super) fn snapshot_choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> Vec<SnapshotChoice> {
     let is_selected = |listed: &ListedSnapshot| listed.record.id == selected.record.id;
-    let names = has_named_job(listing.iter().map(|listed| &listed.record)).then(|| listed_job_names(listing));
-    let mut seen_jobs = BTreeSet::new();
     let mut choices = Vec::new();
-    for (age, listed) in listing.iter().rev().enumerate() {
-        let is_newest = seen_jobs.insert(listed.record.commit.series.job());
-        if age >= CHOICES_MAX && !is_newest && !is_selected(listed) {
-            continue;
-        }
-
-        let mut parts = vec![human::time(listed.record.taken_at())];
-        parts.extend(names.as_ref().map(|names| format!("job {}", names.label(&listed.record))));
-        let has_other_sources = listed.record.commit.series != selected.record.commit.series;
-        parts.extend(display::snapshot_marks(listed, is_newest));
-        if has_other_sources {
-            parts.push(safe_path(&common_ancestor(&display::sources(listed))));
-        }
+    for (_, listed) in
+        listing.iter().rev().enumerate().filter(|(age, listed)| *age < CHOICES_MAX || is_selected(listed))
+    {
+        let parts = [vec![human::time(listed.record.taken_at())], display::snapshot_marks(listed, listing)].concat();
         choices.push(SnapshotChoice {
             id: listed.record.id.to_string(),
             label: parts.join(" · "),

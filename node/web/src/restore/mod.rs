@@ -1,10 +1,10 @@
-//! The Restore pages, which search, browse, download and restore one machine's snapshots.
+//! The Restore pages, which search, browse, download and restore one machine's files.
 //!
 //! `folder` and `search` lead to a path, and `file` to one of its versions. `download` sends content to the browser.
-//! `confirm` previews a restore on this machine, and `runs` carries it out. All links name a snapshot and a path in
-//! the way that `address` defines, and `picks` adds the entries that are ticked there. `changes` compares two
-//! snapshots. `sizes` and `additions` show what makes a backup large. `days` chooses the snapshot of a folder, and
-//! `grant` names the folders that a household's page lacks.
+//! `confirm` previews a restore on this machine, and `runs` carries it out. All links name a moment and a path in the
+//! way that `address` defines, and `picks` adds the entries that are ticked there. `item` finds what they mean.
+//! `changes` compares two moments. `sizes` and `additions` show what makes a backup large. `days` chooses the moment,
+//! and `grant` names the folders that a household's page lacks.
 
 mod additions;
 mod address;
@@ -16,6 +16,7 @@ mod download;
 mod file;
 mod folder;
 mod grant;
+mod item;
 mod picks;
 mod plan;
 mod preview;
@@ -27,12 +28,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use actors_client::{
     KitReader, LocalLink,
-    snapshots::{FolderReach, FolderSearch, FolderState, ListedSnapshot, SnapshotCatalog, SnapshotListing},
+    snapshots::{ListedSnapshot, MachineTree, SnapshotCatalog, SnapshotListing},
 };
-use axum::Router;
-use control::snapshots::{Moment, SnapshotFilter, SnapshotRef, has_earlier_good_state};
+use axum::{Router, http::StatusCode};
+use control::snapshots::{SnapshotFilter, SnapshotRef};
 use env::Env;
-use node_host::{host_name, human, text::escape_controls};
+use node_host::{host_name, text::escape_controls};
 use node_session::{
     error::{CliError, CommandExit},
     local,
@@ -44,19 +45,18 @@ use node_session::{
     terminal::output::CommandOutput,
 };
 use protocol::{
-    format::tree::Entry,
     ids::{ClientId, SnapshotId},
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
-use repo::{ChunkCache, DirectorySizer, RepoErrorKind, SnapshotView};
+use repo::{ChunkCache, DirectorySizer, RepoErrorKind};
 
-pub use self::download::archive_with_parts;
 use self::{
     address::EntryAddress,
-    display::{CautionNotice, EntryRow},
+    display::CautionNotice,
     grant::{GrantScope, GrantWatcher},
-    picks::TickedPaths,
+    item::SnapshotItem,
+    picks::RecentTicks,
     runs::RestoreRuns,
 };
 use super::{
@@ -66,6 +66,8 @@ use super::{
 
 /// The time after which a page reports that the orchestrators do not answer. A running restore keeps waiting.
 const ORCHESTRATOR_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time after which a page asks the agent whether it has lost its orchestrators.
+const OUTAGE_CHECK_DELAY: Duration = Duration::from_secs(2);
 
 /// The state of the Restore pages.
 pub(super) struct RestorePagesState {
@@ -82,64 +84,13 @@ pub(super) struct RestorePagesState {
     chunk_cache: ChunkCache,
     folder_sizes: tokio::sync::Mutex<DirectorySizer>,
     runs: RestoreRuns,
+    ticks: RecentTicks,
     /// The directories that no restore may write to.
     data_dirs: Vec<PathBuf>,
     env: Env,
 }
 
 type SharedRestore = axum::extract::State<Arc<RestorePagesState>>;
-
-/// An entry of a snapshot, with the view that reads it.
-struct SnapshotItem {
-    snapshot: SnapshotRecord,
-    path: PathBuf,
-    entry: Entry,
-    view: Arc<SnapshotView>,
-    /// The ticked entries below a folder, with their absolute paths. If there are none, all of the entry is meant.
-    picked: Vec<(PathBuf, Entry)>,
-}
-
-impl SnapshotItem {
-    /// Describes the entry, or its ticked part.
-    fn row(&self) -> EntryRow {
-        let row = EntryRow::new(&self.snapshot.id, &self.path, &self.entry);
-        if self.picked.is_empty() {
-            return row;
-        }
-        EntryRow { name: format!("{} of {}", human::counted(self.picked.len() as u64, "item"), row.name), ..row }
-    }
-
-    /// Finds the state of the folder, or of the ticked ones. A file always has the version that the page shows.
-    async fn folder_state(&self, catalog: &SnapshotCatalog) -> Result<(FolderReach, FolderState), PageError> {
-        let whole = [(self.path.clone(), self.entry.clone())];
-        let wanted = if self.picked.is_empty() { &whole[..] } else { &self.picked };
-        let folders = wanted.iter().filter(|(_, entry)| display::is_folder(entry));
-        let folders: Vec<PathBuf> = folders.map(|(path, _)| path.clone()).collect();
-        let reach = FolderReach::Completed;
-        if folders.is_empty() {
-            return Ok((reach, FolderState::default()));
-        }
-
-        let records = catalog.records().await?;
-        let mut filter = catalog.filter().clone();
-        // Another job must not add files from after an alarm to a snapshot from before it.
-        if !self.snapshot.is_after_loss() && has_earlier_good_state(&records) {
-            filter.chosen_moment.get_or_insert(Moment::LastGood);
-        }
-        let filter = &filter;
-        let mut search = FolderSearch { records: &records, filter, selected: &self.snapshot, folders: &folders, reach };
-        let mut reader = catalog.lock_reader().await?;
-        if !filter.names_snapshots() {
-            search.reach = search.reach_on_page(&mut **reader, &self.path).await;
-        }
-        Ok((search.reach, search.run(&mut **reader).await))
-    }
-
-    /// The paths of the ticked entries, relative to the folder.
-    fn picked_paths(&self) -> Vec<PathBuf> {
-        self.picked.iter().filter_map(|(path, _)| path.strip_prefix(&self.path).ok()).map(Path::to_path_buf).collect()
-    }
-}
 
 /// The parts of `restore/layout.html`, which all Restore pages show.
 struct RestoreFrame {
@@ -188,6 +139,7 @@ pub(super) fn reading_routes() -> Router<Arc<RestorePagesState>> {
         .route("/restore/additions", get(additions::show))
         .route("/restore/changes", get(changes::show))
         .route("/restore/file", get(file::show))
+        .route("/restore/ticked", post(picks::submit))
         .route("/restore/picture", get(preview::picture))
         .route("/restore/download", get(download::file))
         .route("/restore/download/zip", get(download::zip))
@@ -249,6 +201,7 @@ impl RestorePagesState {
             chunk_cache: ChunkCache::default(),
             folder_sizes: Default::default(),
             runs: RestoreRuns::default(),
+            ticks: RecentTicks::default(),
             data_dirs: target::data_dirs(data),
             env: session.env().clone(),
             session,
@@ -269,24 +222,37 @@ impl RestorePagesState {
 
     /// The snapshots that exist now, oldest first. Their manifests are opened again only if the list has changed.
     async fn snapshots(&self) -> Result<SnapshotListing, PageError> {
-        let records = {
+        let listing = async {
             let reader = self.catalog.lock_reader().await?;
             let explain =
                 |failure| if self.is_own_files { local::agent_error(failure) } else { CliError::from(failure) };
-            reader.snapshots().await.map_err(explain)?
+            Ok::<_, PageError>(reader.snapshots().await.map_err(explain)?)
+        };
+        let records = tokio::select! {
+            records = listing => records?,
+            Some(error) = self.known_outage() => return Err(error),
         };
         let listing = self.catalog.snapshots();
         if is_listing_current(&listing, &records) { Ok(listing) } else { Ok(self.catalog.refresh().await?) }
     }
 
-    /// The snapshot that an address names, or else `latest`, or else the newest one that can be browsed.
+    /// The error for an agent that knows that it cannot list the snapshots. It would keep trying for half a minute.
+    async fn known_outage(&self) -> Option<PageError> {
+        self.env.clock.sleep(OUTAGE_CHECK_DELAY).await;
+        let agent = self.is_own_files.then(|| LocalLink::new(node_host::local::dialer()))?;
+        let status = local::status(&agent).await.ok()?;
+        let message = "This computer cannot reach the backup server, so the backups cannot be listed.";
+        let error = PageError::new(StatusCode::SERVICE_UNAVAILABLE, "The backup server does not answer", message);
+        (!status.is_connected).then(|| error.hint("Check the network and the server, and reload this page."))
+    }
+
+    /// The snapshot that an address names, or else the machine's newest, or else the newest one that can be browsed.
     async fn snapshot_or_latest(&self, address: &EntryAddress) -> Result<Option<ListedSnapshot>, PageError> {
         if !address.snapshot.is_empty() {
             return self.snapshot(address).await.map(Some);
         }
         let listing = self.snapshots().await?;
-        let latest = self.catalog.overview(None).await?.latest;
-        Ok(latest.and_then(|id| self.catalog.get(&id)).or_else(|| listing.last().cloned()))
+        Ok(listing.iter().rfind(|listed| listed.can_be_latest()).or(listing.last()).cloned())
     }
 
     /// The snapshot that an address names.
@@ -297,38 +263,23 @@ impl RestorePagesState {
         }
         self.snapshots().await?;
         self.catalog.get(&id).ok_or_else(|| {
-            PageError::not_found(format!("this machine has no snapshot {}", id.short()))
-                .hint("It may have expired. Search for the file to find it in other snapshots.")
+            PageError::not_found("this backup no longer exists")
+                .hint("It may have expired. Search for the file to find it in other backups.")
         })
     }
 
-    /// The entry that an address names.
-    async fn item(&self, address: &EntryAddress) -> Result<SnapshotItem, PageError> {
-        self.item_with_picks(address, &TickedPaths::default()).await
-    }
-
-    /// The entry that an address names, with the entries that are ticked below it.
-    async fn item_with_picks(&self, address: &EntryAddress, picks: &TickedPaths) -> Result<SnapshotItem, PageError> {
-        let path = address.path()?;
-        let ListedSnapshot { record, contents, .. } = self.snapshot(address).await?;
-        let contents = contents?;
-        let view = self.catalog.view(&record).await?;
-        let entry = view.require_entry(&contents, &path).await?;
-        let mut picked = Vec::new();
-        for relative in &picks.0 {
-            let path = path.join(relative);
-            let entry = view.require_entry(&contents, &path).await?;
-            picked.push((path, entry));
-        }
-        Ok(SnapshotItem { snapshot: record, path, entry, view, picked })
-    }
-
-    /// The frame of a page about a snapshot, with the cautions for `path`, or for the whole snapshot if that is `None`.
-    async fn frame_of(&self, snapshot: &SnapshotId, path: Option<&Path>) -> Result<RestoreFrame, PageError> {
-        let address = SnapshotRef::IdPrefix(snapshot.to_string()).into();
+    /// The frame of a page about a moment, with the cautions for `path`, or for the whole machine if that is `None`.
+    async fn frame_of(&self, tree: &MachineTree, path: Option<&Path>) -> Result<RestoreFrame, PageError> {
         let paths = Vec::from_iter(path.map(Path::to_path_buf));
-        let selection = self.catalog.select(&address, &paths).await.map_err(CliError::from)?;
-        Ok(self.frame(display::caution_notices(&selection.cautions, path)).await)
+        let mut cautions = tree.cautions.clone();
+        let layers = &tree.state.layers;
+        for layer in
+            layers.iter().filter(|layer| layers.len() == 1 || path.is_none_or(|path| layer.region.overlaps(path)))
+        {
+            let address = SnapshotRef::IdPrefix(layer.record.id.to_string()).into();
+            cautions.extend(self.catalog.select(&address, &paths).await.map_err(CliError::from)?.cautions);
+        }
+        Ok(self.frame(display::caution_notices(&cautions, path)).await)
     }
 
     /// The frame of a page about all snapshots.

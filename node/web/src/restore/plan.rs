@@ -2,27 +2,15 @@
 
 use std::io;
 
-use actors_client::{
-    ResourceLimits, RestoreRequest,
-    snapshots::{FolderReach, FolderState},
-};
+use actors_client::{ResourceLimits, RestoreRequest};
+use control::snapshots::SnapshotCaution;
 use env::run_blocking;
 use node_host::{human, os, text::safe_path};
-use node_session::{
-    command,
-    restore::other_jobs,
-    selection::{CautionWording, moment},
-};
-use protocol::{
-    ids::SnapshotId,
-    path::{OsString, Path, PathBuf, from_host, is_windows, to_host},
-};
+use node_session::command;
+use protocol::path::{Path, PathBuf, from_host, is_windows, to_host};
 use repo::{OverwritePolicy, RestoreOptions};
 
-use super::{
-    RestorePagesState, SnapshotItem, address,
-    display::{self, CautionNotice},
-};
+use super::{RestorePagesState, SnapshotItem, address, display};
 use crate::{command::CommandLine, error::PageError, page::PageContext};
 
 /// The most folders of one name that are tried, as `NAME`, `NAME-2` and so on.
@@ -30,12 +18,10 @@ const NAMES_TRIED_MAX: u32 = 1000;
 
 /// A restore of one entry, or of the ticked entries of one folder.
 pub(super) struct PlannedRestore {
-    /// One for the snapshot on the page, and one for each other job that supplies a part.
+    /// One for each layer.
     pub(super) requests: Vec<RestoreRequest>,
-    /// The parts that the other jobs supply, and those that are not restored.
-    pub(super) notices: Vec<CautionNotice>,
-    /// Whether nothing that other jobs have is left out.
-    pub(super) has_all_jobs: bool,
+    /// Whether every snapshot that may have a part could be read.
+    pub(super) has_all_layers: bool,
     /// The path that the entry will have, or the folder in which the ticked entries will be.
     pub(super) destination: PathBuf,
     /// The directory of the original, if the new folder is elsewhere because this user cannot write there.
@@ -67,53 +53,24 @@ impl PlannedRestore {
         let RestorePlacement { source, paths, target, destination, unwritable } =
             if in_place { place_over_original(item)? } else { place_in_new_folder(state, item).await? };
 
-        let (overwrite, mode) =
-            if in_place { (OverwritePolicy::IfChanged, Some("if-changed")) } else { (OverwritePolicy::Refuse, None) };
-        let command_for = |address: OsString, paths: &[PathBuf], mode: Option<&str>| {
-            let mut command = page.client_command("restore").arg(address).arg(&target);
-            for path in paths {
-                command = command.option("--path", path);
-            }
-            if let Some(mode) = mode {
-                command = command.option("--overwrite", mode);
-            }
-            command
-        };
-
-        let by_id = |snapshot: &SnapshotId| address::command_argument(snapshot, &source);
-        let (reach, parts) = item.folder_state(&state.catalog).await?;
-        let mut command = command_for(by_id(&item.snapshot.id), &paths, mode);
-        if reach == FolderReach::Completed {
-            for part in &parts.parts {
-                command = command.then(match other_jobs::exact_paths(part, &source) {
-                    Some(paths) => command_for(by_id(&part.record.id), &paths, mode.and(Some("never"))),
-                    None => command_for(by_id(&part.record.id), &parts.folders_of(part, &source), Some("never")),
-                });
-            }
-        } else if !parts.parts.is_empty() {
-            command = command_for(address::latest_argument(&source), &paths, mode);
-            if let Some(value) = moment::at_value(parts.moment) {
-                command = command.option("--at", value);
-            }
+        let mut command = address::with_source(page.client_command("restore"), &item.state, &source).arg(&target);
+        for path in &paths {
+            command = command.option("--path", path);
+        }
+        if in_place {
+            command = command.option("--overwrite", "if-changed");
         }
 
+        let overwrite = if in_place { OverwritePolicy::IfChanged } else { OverwritePolicy::Refuse };
         let mut options = RestoreOptions { overwrite, data_dirs: state.data_dirs.clone(), ..RestoreOptions::default() };
         options.selection.paths = paths;
         let snapshot = item.snapshot.clone();
         let request =
             RestoreRequest { snapshot, path: Some(source), target, options, limits: ResourceLimits::default() };
-        let requests = parts.split_request(request);
-        let notices = other_job_notices(&parts, &item.path);
-        Ok(Self { requests, notices, has_all_jobs: parts.is_complete(), destination, unwritable, command })
+        let has_all_layers =
+            !item.tree.cautions.iter().any(|caution| matches!(caution, SnapshotCaution::PartUnreadable(_)));
+        Ok(Self { requests: item.state.split_request(request), has_all_layers, destination, unwritable, command })
     }
-}
-
-fn other_job_notices(parts: &FolderState, path: &Path) -> Vec<CautionNotice> {
-    let mut wordings = other_jobs::state_warnings(parts);
-    wordings.extend(parts.cautions.iter().map(CautionWording::of));
-    wordings.extend(parts.left_out.iter().map(other_jobs::lacking_warning));
-    wordings.extend(parts.parts.iter().map(other_jobs::supplied_note));
-    wordings.into_iter().map(|wording| display::caution_notice(wording, Some(path))).collect()
 }
 
 /// The folder that holds the originals.

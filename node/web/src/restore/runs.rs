@@ -200,8 +200,8 @@ pub(super) async fn start(
     {
         return Ok(preview);
     }
-    let frame = state.frame_of(&item.snapshot.id, Some(&item.path)).await?;
-    let run = state.runs.register(&item, &plan, [frame.notices, plan.notices.clone()].concat())?;
+    let frame = state.frame_of(&item.tree, Some(&item.path)).await?;
+    let run = state.runs.register(&item, &plan, frame.notices)?;
     let location = format!("{}/restore/jobs/{}", page.base, run.number);
     state.runs.tasks.spawn(carry_out(state.0.clone(), plan, run));
     Ok(Redirect::to(&location).into_response())
@@ -209,8 +209,9 @@ pub(super) async fn start(
 
 async fn carry_out(state: Arc<RestorePagesState>, plan: PlannedRestore, run: Arc<BackgroundRestore>) {
     let result = state.catalog.restore(plan.requests, run.progress.clone(), run.cancel.clone()).await;
-    let mut report = result
-        .map_or_else(RestoreResultView::of_error, |outcome| RestoreResultView::of_outcome(&outcome, plan.has_all_jobs));
+    let mut report = result.map_or_else(RestoreResultView::of_error, |outcome| {
+        RestoreResultView::of_outcome(&outcome, plan.has_all_layers)
+    });
     report.paragraphs.extend(run.progress.warnings());
     let _ = run.report.set(report);
     run.ended.cancel();
@@ -252,11 +253,13 @@ pub(super) async fn cancel(
 }
 
 impl RestoreResultView {
-    fn of_outcome(outcome: &RestoreOutcome, has_all_jobs: bool) -> Self {
+    fn of_outcome(outcome: &RestoreOutcome, has_all_layers: bool) -> Self {
         let is_whole = outcome.problems.count == 0 && outcome.skipped_data_dirs.is_empty();
         let (tone, title) = match (is_whole, outcome.is_empty()) {
             (true, _) if outcome.has_withheld => ("warning", "Only your own files were restored"),
-            (true, _) if !has_all_jobs => ("warning", "The files of another job were not restored"),
+            (true, _) if !has_all_layers || outcome.flaws.count > 0 => {
+                ("warning", "Some files are missing or may be inconsistent")
+            }
             (true, _) => ("good", "The restore is complete"),
             (false, false) => ("warning", "Some files could not be restored"),
             (false, true) => ("critical", "No file could be restored completely"),
@@ -265,12 +268,6 @@ impl RestoreResultView {
         paragraphs.extend(summary::notes(outcome));
         if outcome.no_space_problems > 0 {
             paragraphs.push("There was not enough disk space. Free some space, and restore again.".into());
-        }
-        if outcome.backup_problems > 0 {
-            let items = human::counted(outcome.backup_problems, "item");
-            paragraphs.push(format!(
-                "{items} changed during the backup or could not be read. If a file is missing, try an older snapshot."
-            ));
         }
         let cautions = Vec::from_iter(outcome.has_withheld.then_some(SnapshotCaution::Withheld));
         Self { tone, title, paragraphs, problems: problem_lines(&outcome.other_problems()), cautions }
@@ -309,15 +306,16 @@ mod tests {
     fn a_restore_is_shown_as_complete_only_if_nothing_is_left_out() {
         let whole = RestoreOutcome { files: 1, ..RestoreOutcome::default() };
         let problems = FileProblems { count: 1, ..FileProblems::default() };
-        for (outcome, has_all_jobs, tone) in [
+        for (outcome, has_all_layers, tone) in [
             (whole.clone(), true, "good"),
             (whole.clone(), false, "warning"),
+            (RestoreOutcome { flaws: problems.clone(), ..whole.clone() }, true, "warning"),
             (RestoreOutcome { has_withheld: true, ..whole.clone() }, true, "warning"),
             (RestoreOutcome { skipped_data_dirs: vec![PathBuf::from("/data")], ..whole.clone() }, true, "warning"),
             (RestoreOutcome { problems: problems.clone(), ..whole }, true, "warning"),
             (RestoreOutcome { problems, ..RestoreOutcome::default() }, true, "critical"),
         ] {
-            assert_eq!(RestoreResultView::of_outcome(&outcome, has_all_jobs).tone, tone, "{outcome:?}");
+            assert_eq!(RestoreResultView::of_outcome(&outcome, has_all_layers).tone, tone, "{outcome:?}");
         }
     }
 }

@@ -123,8 +123,10 @@ pub(super) async fn show(
     // An absolute Unix pattern keeps its case, so that the search reads only the directories that it names.
     let ignores_case = !expanded.starts_with('/') || is_windows(Path::new(&expanded));
     let words: Vec<&str> = expanded.split_whitespace().collect();
-    let has_words = words.len() > 1 && NamePattern::is_plain_word(&expanded);
-    let arguments = if has_words { &words[..] } else { &[&*expanded] };
+    let escaped = NamePattern::escape_typed(&expanded);
+    let is_unbounded = escaped != expanded && !expanded.contains(['*', '/']);
+    let single = if is_unbounded { format!("*{escaped}*") } else { escaped };
+    let arguments = if NamePattern::is_plain_word(&expanded) { &words[..] } else { &[&*single] };
     let command = arguments.iter().fold(page.client_command("find"), CommandLine::arg);
 
     let skips_hidden = state.is_own_files && !page.is_household() && !query.hidden && !names_hidden_entry(text);
@@ -138,9 +140,7 @@ pub(super) async fn show(
         page,
     };
 
-    let parsed =
-        if has_words { NamePattern::of_words(&words, true) } else { NamePattern::parse(&expanded, ignores_case) };
-    let pattern = match parsed {
+    let pattern = match NamePattern::of_typed(&expanded, ignores_case) {
         Ok(pattern) if skips_hidden => {
             let listing = state.catalog.snapshots();
             pattern.without_hidden(listing.iter().flat_map(display::sources).collect::<BTreeSet<_>>())
@@ -157,7 +157,7 @@ async fn respond_with_results(
     search_page: SearchPage,
     pattern: NamePattern,
 ) -> Result<Response, PageError> {
-    let snapshots = human::counted(state.catalog.snapshots().len() as u64, "snapshot");
+    let snapshots = human::counted(state.catalog.snapshots().len() as u64, "backup");
     let (top, bottom) = around_gap(&search_page)?;
     let (sender, rows) = mpsc::channel(RESULTS_MAX);
     let is_of_this_machine = !search_page.page.is_read_by_kit() && !search_page.page.is_household();
@@ -200,14 +200,14 @@ async fn search(
     };
     // The paths of another machine say nothing about this one's.
     let missing = if is_of_this_machine { missing_paths(&state, &results).await } else { BTreeSet::new() };
+    let mut matches = Vec::new();
+    for path in &results.paths {
+        matches.extend(match_row(&state, &results, path, missing.contains(&path.path)).await);
+    }
     render_html(&SearchResultsView {
         base,
-        results: results
-            .paths
-            .iter()
-            .filter_map(|path| match_row(&results, path, missing.contains(&path.path)))
-            .collect(),
-        heading: format!("{count} in {}", human::counted(results.listing.len() as u64, "snapshot")),
+        results: matches,
+        heading: format!("{count} in {}", human::counted(results.listing.len() as u64, "backup")),
         is_truncated: results.is_truncated,
         unreadable: unreadable_warning(&results),
     })
@@ -272,12 +272,17 @@ async fn missing_paths(state: &RestorePagesState, results: &SearchResults) -> BT
 
 /// The result row for a path, which shows its newest version. `is_missing` says that the path does not exist on this
 /// machine now, and adds the link that restores it in place.
-fn match_row(results: &SearchResults, path: &FoundPath, is_missing: bool) -> Option<SearchMatchRow> {
+async fn match_row(
+    state: &RestorePagesState,
+    results: &SearchResults,
+    path: &FoundPath,
+    is_missing: bool,
+) -> Option<SearchMatchRow> {
     let newest = path.versions.first()?;
     let last_index = newest.snapshots.iter().next_back()?;
     let series = results.listing.get(last_index)?.record.commit.series;
     let supersedes = |listed: &ListedSnapshot| listed.can_be_latest() && listed.record.commit.series == series;
-    let source = results.snapshot_to_restore(newest)?.record.id;
+    let source = state.last_moment_with(results.snapshot_to_restore(newest)?.record.id, &path.path).await;
     Some(SearchMatchRow {
         row: EntryRow::new(&source, &path.path, &newest.entry),
         put_back: is_missing.then(|| EntryAddress { in_place: true, ..EntryAddress::new(&source, &path.path) }.query()),
@@ -291,10 +296,9 @@ fn match_row(results: &SearchResults, path: &FoundPath, is_missing: bool) -> Opt
 pub(super) fn unreadable_warning(results: &SearchResults) -> Option<String> {
     let first = results.unreadable.first()?;
     Some(format!(
-        "This list may be incomplete, because {} could not be read, such as {} in snapshot {}: {}.",
+        "This list may be incomplete, because {} could not be read, such as {}: {}.",
         human::counted(results.unreadable.len() as u64, "folder"),
         safe_path(&first.path),
-        first.snapshot.short(),
         first.error.full_message()
     ))
 }

@@ -62,6 +62,7 @@ pub(super) const FILE_PAGES: &[&str] = &[
     "/restore/additions",
     "/restore/changes",
     "/restore/file",
+    "/restore/ticked",
     "/restore/picture",
     "/restore/download",
     "/restore/download/zip",
@@ -128,7 +129,7 @@ pub(super) fn is_for_household(method: &Method, path: &str) -> bool {
     let has_form = HOUSEHOLD_FORMS.iter().any(|route| is_path_of(route, path));
     match *method {
         Method::GET | Method::HEAD => has_form || FILE_PAGES.contains(&path),
-        Method::POST => has_form,
+        Method::POST => has_form || path == "/restore/ticked",
         _ => false,
     }
 }

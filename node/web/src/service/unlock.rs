@@ -68,7 +68,7 @@ pub(super) fn locked_file_pages() -> Router {
     async fn refuse() -> PageError {
         CliError::denied("only an unlocked page shows files").into()
     }
-    allowed::FILE_PAGES.iter().fold(Router::new(), |router, path| router.route(path, get(refuse)))
+    allowed::FILE_PAGES.iter().fold(Router::new(), |router, path| router.route(path, get(refuse).merge(post(refuse))))
 }
 
 impl LoginGate {

@@ -136,6 +136,10 @@ impl StorageLocations {
         Ok(store)
     }
 
+    pub(super) fn last_storage(&self) -> Option<Storage> {
+        self.last_store.read().as_ref().map(|(storage, _)| storage.clone())
+    }
+
     /// Makes all later reads use this copy alone.
     pub(super) fn choose_copy(&mut self, configuration: &ClientConfiguration, name: &str) -> Result<(), Failure> {
         let copies: Vec<Location> = configuration.records.storages().flat_map(Storage::copies).collect();

@@ -23,7 +23,7 @@ use control::{
 use env::Env;
 use protocol::{
     failure::Failure,
-    ids::SnapshotId,
+    ids::{LeaseId, SnapshotId},
     names::{ObjectKey, ObjectName},
     record::{Storage, StorageCredential},
     replicated::{Forgotten, SnapshotRecord},
@@ -182,6 +182,13 @@ impl SnapshotReader for StorageReader {
                 });
             }
         }
+
+        let last = chain.snapshots.last();
+        let moved_after = last.and_then(|last| self.selection.moved_after.get(&last.client));
+        if let Some(lease) = moved_after.filter(|lease| last.is_some_and(|last| last.commit.lease <= **lease)) {
+            let lease = LeaseId { index: lease.index.saturating_add(1), ..*lease };
+            unlisted.push(UnlistedSnapshot { obstacle: UnreadableReason::Moved, lease, record: None });
+        }
         unlisted
     }
 
@@ -222,6 +229,10 @@ impl SnapshotReader for StorageReader {
         let domain = self.context(snapshot)?.keys.domain().id;
         let listing = ListedIndex::new(self.objects.clone(), domain, snapshot.commit.segments.clone());
         Ok(IndexSegments::default().with_read_fallbacks(Arc::new(listing)))
+    }
+
+    fn last_storage(&self) -> Option<Storage> {
+        Some(self.storage.clone())
     }
 
     fn rescue_options(&self) -> control::damage::Rescue {

@@ -13,7 +13,7 @@ use control::{
 };
 use futures_util::{StreamExt as _, future::join_all, stream};
 use protocol::{
-    format::{commit::CommitBody, pruned},
+    format::{commit::CommitBody, moved, pruned},
     ids::{ClientId, DomainId, LeaseId, SnapshotId},
     names::{ObjectKey, ObjectName, ObjectPrefix},
 };
@@ -33,6 +33,8 @@ pub(super) struct CommitSelection {
     /// The commits that are read even if they are purged.
     wanted: BTreeSet<ObjectName>,
     wants_all: bool,
+    /// For each listed client that has moved to another storage, the lease of its last snapshot before that.
+    pub moved_after: BTreeMap<ClientId, LeaseId>,
 }
 
 /// One client's commits, each part in ascending order.
@@ -61,12 +63,16 @@ impl CommitSelection {
             searched: BTreeSet::new(),
             wanted: BTreeSet::new(),
             wants_all: false,
+            moved_after: BTreeMap::new(),
         }
     }
 
     /// Lists the commits of the clients whose ids begin with `prefix`, and returns those clients.
     pub async fn list_clients(&mut self, prefix: &str) -> Result<Vec<ClientId>, RepoError> {
-        let listed = commits_by_client(self.objects.list_prefix(&format!("client/{prefix}")).await?);
+        let listed = self.objects.list_prefix(&format!("client/{prefix}")).await?;
+        let moves: BTreeSet<_> = listed.iter().filter_map(|(path, _)| moved::parse_path(path)).collect();
+        self.moved_after.extend(moves);
+        let listed = commits_by_client(listed);
         let clients = listed.keys().copied().collect();
         self.listed.extend(listed);
         Ok(clients)
@@ -74,13 +80,10 @@ impl CommitSelection {
 
     /// A client's commits, in ascending order.
     pub async fn list_commits(&mut self, client: ClientId) -> Result<Vec<ObjectName>, RepoError> {
-        if let Some(commits) = self.listed.get(&client) {
-            return Ok(commits.clone());
+        if !self.listed.contains_key(&client) {
+            self.list_clients(&format!("{client}/")).await?;
         }
-        let listed = self.objects.list(&format!("client/{client}/snapshot")).await?;
-        let commits = commits_by_client(listed).remove(&client).unwrap_or_default();
-        self.listed.insert(client, commits.clone());
-        Ok(commits)
+        Ok(self.listed.entry(client).or_default().clone())
     }
 
     /// Whether a prune record that has been read names a snapshot.

@@ -250,6 +250,10 @@ impl SnapshotReader for KitReader {
         self.locations.other_copies(&configuration)
     }
 
+    fn last_storage(&self) -> Option<protocol::record::Storage> {
+        self.locations.last_storage()
+    }
+
     fn rescue_options(&self) -> control::damage::Rescue {
         self.locations.rescue_options()
     }

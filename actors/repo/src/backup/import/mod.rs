@@ -16,7 +16,10 @@ mod walk;
 use std::{
     io,
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicI64, Ordering::Relaxed},
+    },
 };
 
 use env::files::Files;
@@ -133,6 +136,8 @@ impl ImportMetadata {
 pub struct ImportOrigin {
     /// The time at which the original snapshot was taken.
     pub taken_at: UnixMillis,
+    /// Whether that time is only an upper bound, and the newest entry dates the snapshot.
+    pub is_dated_by_contents: bool,
     /// Identifies the original, as in `restic snapshot 4f1c…`. The manifest records it.
     pub name: String,
     /// Imports with the same value here, the same host and the same sources form a series. No backup shares it.
@@ -162,11 +167,24 @@ pub(super) struct SharedImport {
     entries: Mutex<Box<dyn EntrySource>>,
     /// The snapshot's sources, once all entries are known.
     pub(super) sources: OnceLock<Vec<PathBuf>>,
+    /// The latest modification time of the entries so far, in seconds.
+    pub(super) newest_mtime: AtomicI64,
 }
 
 impl SharedImport {
     pub(super) fn new(origin: ImportOrigin, entries: Box<dyn EntrySource>) -> Arc<Self> {
-        Arc::new(Self { origin, entries: Mutex::new(entries), sources: OnceLock::new() })
+        Arc::new(Self {
+            origin,
+            entries: Mutex::new(entries),
+            sources: OnceLock::new(),
+            newest_mtime: AtomicI64::new(1),
+        })
+    }
+
+    /// The time of the snapshot, once all entries are known.
+    pub(super) fn taken_at(&self) -> UnixMillis {
+        let newest = UnixMillis(self.newest_mtime.load(Relaxed).cast_unsigned().saturating_mul(1000));
+        if self.origin.is_dated_by_contents { newest.min(self.origin.taken_at) } else { self.origin.taken_at }
     }
 
     pub(super) fn lock_entries(&self) -> MutexGuard<'_, Box<dyn EntrySource>> {

@@ -502,7 +502,7 @@ impl WriterState {
             ring,
             own: keys.secrets.own.number,
             manifest: Blob(manifest),
-            original_time: import.map(|import| import.origin.taken_at),
+            original_time: import.map(|import| import.taken_at()),
             coverage,
             file_counts: import.is_none().then_some(file_counts),
             counts_across_rotations: import.is_none() && keys.domain.generation > 0,

@@ -53,6 +53,7 @@ impl ImportPass {
                     return Ok((Self::WritingDirectories(walk), None));
                 };
 
+                import.newest_mtime.fetch_max(entry.metadata.mtime.secs, std::sync::atomic::Ordering::Relaxed);
                 if let ImportKind::File { len, holes } = &entry.kind {
                     let file = ImportedFile::new(import.clone(), *len, holes)
                         .map_err(|reason| RepoError::invalid(format!("the entry {:?} {reason}", entry.path)))?;

@@ -12,7 +12,6 @@ use crate::{
     error::{self, RepoError},
     restore::{
         RestoreRun,
-        outcome::torn_files::is_file_selected,
         plan::select::RestoreSelector,
         target::{destination, prepare::PreparedTarget},
     },
@@ -40,7 +39,7 @@ pub async fn will_restore_passwd(
         entry => entry?,
     };
     let EntryContent::File { len, .. } = entry.what else { return Ok(false) };
-    if !is_file_selected(relative_path, selector) {
+    if !selector.selects_file(relative_path) {
         return Ok(false);
     }
 

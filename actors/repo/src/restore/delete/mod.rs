@@ -111,6 +111,14 @@ impl FileFingerprint {
 }
 
 impl DeletionPlan {
+    /// Adds the plan of another layer for the same target.
+    pub fn append(&mut self, other: Self) {
+        self.steps.extend(other.steps);
+        self.spared_count += other.spared_count;
+        self.spared_paths.extend(other.spared_paths);
+        self.problems.merge(other.problems);
+    }
+
     /// Calls `visit` with each path to be deleted and whether it is a directory, a directory after its contents.
     /// Returns the totals that the deletion would have.
     pub fn preview(&self, mut visit: impl FnMut(&Path, bool)) -> DeletionOutcome {

@@ -3,7 +3,6 @@
 pub(super) mod cloud_only;
 pub(super) mod limitations;
 pub(super) mod older;
-pub(super) mod torn_files;
 
 use std::io;
 
@@ -65,14 +64,12 @@ pub struct RestoreOutcome {
     pub has_archived: bool,
     /// Whether entries were left out because they belong to other accounts than that of the local user.
     pub has_withheld: bool,
-    /// The number of items that the backup could not read, or stored while they changed.
-    pub backup_problems: u64,
+    /// The selected items that the snapshot has torn, or lacks because no backup could read them.
+    pub flaws: FileProblems,
     /// The items that the backup left out because they were cloud-only.
     pub cloud_only: CloudOnlyItems,
     /// The entries that the backup could not read, and has in an older version.
     pub older_entries: OlderEntries,
-    /// The selected files that changed while the backup read them, by their paths in the snapshot.
-    pub torn_files: Vec<PathBuf>,
     /// The dumps that a backup has stored in place of the tables of MariaDB or MySQL, by their paths in the target.
     pub database_dumps: Vec<PathBuf>,
     /// Paths that were skipped because a data directory in use is there.
@@ -170,10 +167,9 @@ impl RestoreOutcome {
         self.has_withheld |= other.has_withheld;
         self.has_archived |= other.has_archived;
         self.stale_journals.extend(other.stale_journals);
-        self.backup_problems += other.backup_problems;
+        self.flaws.merge(other.flaws);
         self.cloud_only.merge(other.cloud_only);
         self.older_entries.merge(other.older_entries);
-        self.torn_files.extend(other.torn_files);
         self.database_dumps.extend(other.database_dumps);
         self.owners_renumbered += other.owners_renumbered;
         self.owners_mistaken += other.owners_mistaken;

@@ -91,7 +91,6 @@ struct UnbatchedFile {
     cursor: ListCursor<Piece>,
     offset: u64,
     is_first_part: bool,
-    is_named: bool,
 }
 
 /// A batch under construction.
@@ -151,10 +150,7 @@ impl BatchWalker {
 
             match &mut self.start {
                 WalkStart::Single(single) => match single.take() {
-                    Some(single) => {
-                        let is_named = true;
-                        self.add_entry(&mut builder, single.0, single.1, is_named).await;
-                    }
+                    Some(single) => self.add_entry(&mut builder, single.0, single.1).await,
                     None => return Ok(self.finish_last_batch(builder, None)),
                 },
                 WalkStart::Directory(walk, attributes) => match walk.next(trees).await? {
@@ -217,8 +213,7 @@ impl BatchWalker {
                 let is_dir = false;
                 let (verdict, _) = self.selector.evaluate(relative_path, is_dir, is_parent_included);
                 if verdict == SelectionVerdict::Selected {
-                    let is_named = self.selector.names_file(relative_path);
-                    self.add_entry(builder, path, entry, is_named).await;
+                    self.add_entry(builder, path, entry).await;
                 }
             }
         }
@@ -295,7 +290,7 @@ impl BatchWalker {
 
     /// Adds a selected entry other than a directory to the batch, or reports why it cannot be restored. A regular file
     /// becomes `unfinished_file`, and `add_file_part` then adds its content.
-    async fn add_entry(&mut self, builder: &mut BatchBuilder, path: PathBuf, mut entry: Entry, is_named: bool) {
+    async fn add_entry(&mut self, builder: &mut BatchBuilder, path: PathBuf, mut entry: Entry) {
         // The target cannot hold the name of a parent, which has been reported.
         if !self.emit_pending_directories(builder) {
             return;
@@ -371,7 +366,6 @@ impl BatchWalker {
                     cursor,
                     offset: 0,
                     is_first_part: true,
-                    is_named,
                 });
             }
             what => {
@@ -433,7 +427,6 @@ impl BatchWalker {
             link_count: file.link_count,
             file_len: file.len,
             is_image: self.device_images.contains(&file.path),
-            is_named: file.is_named,
             pieces,
             is_first: file.is_first_part,
             is_last,

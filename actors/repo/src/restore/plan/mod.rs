@@ -32,7 +32,7 @@ use super::{
         platform::RestorePlatforms,
         privileges::{RestoreRights, SkippedAttributes},
     },
-    outcome::{cloud_only::CloudOnlyItems, torn_files},
+    outcome::cloud_only::CloudOnlyItems,
     pipeline::RestorePipeline,
     steps::{PlannedPart, RestoreBatch, TargetState},
     survey::{TargetSurvey, journals},
@@ -111,11 +111,12 @@ pub async fn set_up_and_restore(
     writer.outcome =
         parents::restore_created_parents(&context, (&view, &snapshot), &run, &owners, &mut prepared, is_single_file)
             .await?;
-    writer.outcome.backup_problems = snapshot.content_problem_count();
+    let start = run.path.as_deref().unwrap_or(Path::new("/"));
+    writer.outcome.flaws =
+        view.flaws(&snapshot, start, &|problem| selector.selects_flaw(Path::new(&problem.path))).await?;
     for problem in snapshot.attribute_problems().take(ATTRIBUTE_WARNINGS_MAX) {
         progress.warn(format!("{} is in the snapshot, but {}.", problem.path, problem.reason));
     }
-    writer.outcome.torn_files = torn_files::selected_paths(&snapshot.manifest.problems, run.path.as_deref(), &selector);
     if let Some(directory) = &start_entry
         && !is_single_file
     {
@@ -194,13 +195,13 @@ async fn find_start_entry(
 ) -> Result<Option<Entry>, RepoError> {
     let path = run.path.clone().unwrap_or_else(|| "/".into());
     let start_entry = view.entry_unless_root(snapshot, &path).await?;
-    // Selecting a path that the snapshot lacks is a user error.
+    // Selecting a path that the snapshot lacks is a user error, unless another snapshot supplies it.
     let start_directory = match start_entry.as_ref().map(|entry| &entry.what) {
         None => snapshot.manifest.root_directory(),
         Some(EntryContent::Directory { content }) => content.clone(),
         Some(_) => return Ok(start_entry),
     };
-    for selected in &run.options.selection.paths {
+    for selected in run.options.selection.paths.iter().filter(|_| run.options.selection.region.is_none()) {
         let names = paths::components(&Path::new("/").join(selected))?;
         if view.trees.find_path(start_directory.clone(), &names).await?.is_none() {
             return Err(snapshot.path_not_found(&path.join(selected)));

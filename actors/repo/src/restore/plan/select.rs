@@ -36,6 +36,8 @@ pub struct RestoreSelection {
     pub except: Vec<PathBuf>,
     /// The absolute paths in the snapshot to restore, if other snapshots supply the rest.
     pub region: Option<Arc<PathRegion>>,
+    /// The paths that any of those snapshots supplies.
+    pub supplied: Arc<PathRegion>,
 }
 
 /// The result of the selection for one entry.
@@ -62,6 +64,7 @@ pub struct RestoreSelector {
     exclude: Arc<Patterns>,
     except: Vec<PathBuf>,
     region: Option<Arc<PathRegion>>,
+    supplied: Arc<PathRegion>,
     has_selected: Arc<AtomicBool>,
 }
 
@@ -84,6 +87,7 @@ impl RestoreSelector {
             exclude: Arc::new(compile_patterns(&selection.exclude, ignores_case)?),
             except: selection.except.clone(),
             region: selection.region.clone(),
+            supplied: selection.supplied.clone(),
             has_selected: Arc::default(),
         })
     }
@@ -115,11 +119,27 @@ impl RestoreSelector {
         (verdict, pattern_verdict == SelectionVerdict::Selected)
     }
 
-    /// Whether a path or an include pattern names a selected file itself, and not only a directory above it.
-    pub fn names_file(&self, path: &Path) -> bool {
-        let is_dir = false;
-        let is_listed = self.paths.iter().any(|selected| selected.components().eq(path.components()));
-        is_listed || self.last_matching_pattern(&self.include, path, is_dir).is_some()
+    /// Whether the restore selects a file, given its path below the start.
+    pub fn selects_file(&self, file: &Path) -> bool {
+        let mut path = PathBuf::new();
+        let mut is_included = false;
+        for name in file {
+            path.push(name);
+            match self.evaluate(&path, path != file, is_included) {
+                (SelectionVerdict::Excluded, _) => return false,
+                (_, by_pattern) => is_included = by_pattern,
+            }
+        }
+        true
+    }
+
+    /// Whether a flaw at this absolute path concerns the restore. It may also be above the start, or a directory.
+    pub fn selects_flaw(&self, path: &Path) -> bool {
+        let below: PathBuf = path.components().skip(self.start.components().count()).collect();
+        let anywhere = Self { region: None, has_selected: Arc::default(), ..self.clone() };
+        let leads_to_selection = self.paths.iter().any(|selected| selected.starts_with(&below));
+        self.region.as_ref().is_none_or(|region| region.answers_for(path, &self.supplied))
+            && (leads_to_selection || anywhere.selects_file(&below))
     }
 
     /// Whether the selected subtrees contain a directory, whatever the patterns select in it.
@@ -306,6 +326,7 @@ mod tests {
             exclude: strings(exclude),
             except: vec!["back/already".into()],
             region: None,
+            supplied: Arc::default(),
         })
         .unwrap()
     }

@@ -45,7 +45,7 @@ impl OverwritePolicy {
             Self::Refuse => PreexistingEntries::Absent,
             Self::Never => PreexistingEntries::Kept,
             Self::IfNewer => PreexistingEntries::KeptIfNewer,
-            Self::IfChanged | Self::IfContentChanged => PreexistingEntries::Replaced,
+            Self::IfChanged => PreexistingEntries::Replaced,
             Self::Always | Self::Continue(_) => return self,
         };
         Self::since(first_run_started, preexisting)

@@ -2,12 +2,12 @@
 
 use std::io;
 
-use env::files::{IMMUTABLE_FLAGS, Kind, Metadata};
+use env::files::{Kind, Metadata};
 use protocol::path::{Path, PathBuf};
 
 use super::{DestinationState, DirectoryState, SurveyFrame, TargetSurvey};
 use crate::restore::{
-    OverwritePolicy, RestoreAction, has_unfinished_mode,
+    RestoreAction, has_unfinished_mode,
     plan::compare::{PrefixMatch, compare_prefix},
     steps::{FilePart, PlannedPart, TargetState},
     target::destination::{self, EntryDestination},
@@ -137,8 +137,8 @@ impl TargetSurvey {
         }
     }
 
-    /// Decides how an existing entry is overwritten. Returns `None` if nothing is written, because it is kept or counts
-    /// as unchanged. Fails if it may be truncated, or is a device or a non-empty directory.
+    /// Decides how an existing entry is overwritten. Returns `None` if it is kept. Fails if it may be truncated, or is a
+    /// device or a non-empty directory.
     fn decide_existing_file(
         &mut self,
         destination: &EntryDestination,
@@ -146,7 +146,6 @@ impl TargetSurvey {
         existing: Metadata,
         fate: ExistingFate,
     ) -> io::Result<Option<TargetState>> {
-        let wanted = &part.attributes;
         if fate == ExistingFate::MaybeTruncated {
             return Err(io::Error::other(MAY_BE_TRUNCATED));
         }
@@ -160,23 +159,6 @@ impl TargetSurvey {
                 return Err(destination::explain_non_empty_directory(io::ErrorKind::DirectoryNotEmpty.into()));
             }
             return Ok(Some(TargetState::OtherKind(existing.kind)));
-        }
-
-        // Immutable and append-only flags are set by the write stage, so such files must be compared.
-        let seems_same =
-            existing.len == part.file_len && existing.mtime == wanted.mtime && wanted.flags & IMMUTABLE_FLAGS == 0;
-        // A foreign file, or one with unexpected hard links, is replaced rather than modified.
-        let is_unsafe_in_place = destination::is_unsafe_in_place(&existing, wanted, part.link_count);
-        // Whoever names a file may do so because of damage that has left its size and time unchanged.
-        let trusts_metadata = self.overwrite == OverwritePolicy::IfChanged && !part.is_named;
-        if trusts_metadata
-            && seems_same
-            && (!is_unsafe_in_place || destination.has_attributes(&self.rights, &existing, wanted)?)
-        {
-            self.outcome.unchanged += 1;
-            self.progress.files.add(1);
-            self.progress.bytes.add(part.file_len);
-            return self.update_attributes(destination, &existing, wanted, part.link_source.as_deref()).map(|()| None);
         }
         Ok(Some(TargetState::ExistingFile(Box::new(existing))))
     }

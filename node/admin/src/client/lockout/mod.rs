@@ -14,7 +14,7 @@ use node_session::{
 use protocol::{
     ids::{ClientId, LeaseId, SnapshotId, TokenId},
     record::{self, Domain, Revoked},
-    replicated::{LossKind, SnapshotRecord},
+    replicated::{DispositionAction, LossKind, SnapshotRecord},
     time::UnixMillis,
     wire::ClientStatus,
 };
@@ -36,8 +36,8 @@ const UNCOMPARED: &str = "Warning: the orchestrators have not compared the newes
                           unnoticed. Repeat the lockout in a few minutes, or with a time before the attack.";
 const UNNOTICED: &str = "Nuthatch has noticed no attack, so the newest snapshots count as good. If they are not, repeat \
                          the lockout with a time before the attack, before any machine takes over.";
-const UPGRADING: &str = "Warning: the cluster's upgrade is unfinished, and an old orchestrator ignores the hold. Pin the \
-                         last good snapshots, or upgrade all orchestrators within seven days.";
+const UPGRADING: &str = "The cluster's upgrade is unfinished, and an old orchestrator ignores the hold. The lockout \
+                         therefore also pins the last good snapshots.";
 
 /// A lockout that has been checked, and has changed nothing yet.
 pub struct Lockout {
@@ -46,6 +46,8 @@ pub struct Lockout {
     facts: record::Lockout,
     domain: Domain,
     route: ReplacementRoute,
+    /// Whether an orchestrator of 0.8.0 may still lead. Release 0.10.0 deletes this.
+    is_upgrading: bool,
     warnings: Vec<String>,
 }
 
@@ -152,7 +154,7 @@ impl Lockout {
         };
         let mut warnings = clone_warnings(&session.operator.clients().await?, enrollment.client);
         warnings.extend(is_upgrading.then(|| UPGRADING.to_owned()));
-        Ok(Self { client: client.clone(), facts, domain, route, warnings })
+        Ok(Self { client: client.clone(), facts, domain, route, is_upgrading, warnings })
     }
 
     /// Describes the steps, and changes nothing.
@@ -241,6 +243,10 @@ impl Lockout {
         let (rotation, spared_lines) = self.plan_rotation(session).await?;
         rotation.revoke_tokens(session).await?;
         let good = self.last_good_state(session).await?;
+        if self.is_upgrading {
+            let review = session.operator.review_snapshots(client, None).await?;
+            session.operator.change_dispositions((client, &review), DispositionAction::Pin, &good.ids).await?;
+        }
 
         // A member's secrets are also encrypted to its kit, with which the attacker could fetch them.
         let mut locked_out = session.domain_members(&self.domain).await?;

@@ -53,8 +53,7 @@ pub struct ImportTarArgs {
     file: PathBuf,
     /// The time of the backup: 2024-03-01, "2024-03-01 14:30", or a duration ago such as 3d.
     ///
-    /// A time is local unless it ends with Z or an offset. The default is the modification time of FILE, or the current
-    /// time for a pipe.
+    /// A time is local unless it ends with Z or an offset. The default is the time of the archive's newest entry.
     #[arg(long, value_name = "TIME", value_parser = SinceTime::parse)]
     time: Option<SinceTime>,
     /// The machine that the archive was made on. The default is this one.
@@ -110,6 +109,7 @@ pub async fn run(args: ImportTarArgs, output: CommandOutput) -> Result<CommandEx
     };
     let origin = ImportOrigin {
         taken_at,
+        is_dated_by_contents: !has_time,
         name: format!("{ORIGIN_PREFIX}{}", safe_path(&args.file)),
         // Archives of unknown sources may have nothing in common, so retention must not keep one in place of another.
         series: if sources.is_empty() { format!("tar {}", now.0) } else { "tar".into() },
@@ -134,11 +134,17 @@ pub async fn run(args: ImportTarArgs, output: CommandOutput) -> Result<CommandEx
     let done =
         until_stopped(output, &cancel, Box::pin(store_import(&mut session.client, clock, import, &cancel, output)))
             .await;
+    let done = match done {
+        Ok(outcome) => session.client.snapshots().await.map(|listed| (outcome, listed)).map_err(CliError::from),
+        Err(error) => Err(error),
+    };
     let name = if args.file == Path::new("-") { "standard input".into() } else { safe_path(&args.file) };
-    let outcome = session.close(done).await.map_err(|error| match error.code {
+    let (outcome, listed) = session.close(done).await.map_err(|error| match error.code {
         ErrorCode::Invalid => CliError { message: format!("cannot import {name}: {}", error.message), ..error },
         _ => error,
     })?;
+    let taken_at =
+        listed.iter().find(|record| record.id == outcome.snapshot_id).map_or(taken_at, |record| record.taken_at());
     let stats = outcome.stats;
     let report = ImportTarReport {
         snapshot: outcome.snapshot_id.to_string(),
@@ -160,19 +166,15 @@ pub async fn run(args: ImportTarArgs, output: CommandOutput) -> Result<CommandEx
             human::bytes(stats.bytes_stored),
         )
     });
-    if !has_time {
-        let origin = if modified.is_some() { "the archive's modification time" } else { "the current time" };
-        output.note(&format!(
-            "Without --time, the snapshot has {origin}. `latest` prefers it to every backup that was made before then."
-        ));
-    }
     Ok(report_file_errors(&outcome.problems, "could not be imported completely", output))
 }
 
 /// Refuses an archive from whose earlier import a rewrite has removed files.
 async fn require_not_rewritten(client: &mut Client, import: &OpenedImport) -> Result<(), CliError> {
     let mut records = client.snapshots().await?;
-    records.retain(|record| record.original_time() == Some(import.origin.taken_at));
+    let origin = &import.origin;
+    let may_be_same = |time| time == origin.taken_at || origin.is_dated_by_contents && time < origin.taken_at;
+    records.retain(|record| record.original_time().is_some_and(may_be_same));
     for shown in client.show_all(&records).await? {
         let snapshot = match shown {
             Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => continue,
@@ -183,13 +185,13 @@ async fn require_not_rewritten(client: &mut Client, import: &OpenedImport) -> Re
                 "snapshot {} is this archive without some erased files, which another import would bring back",
                 snapshot.id.short()
             ))
-            .hint("To import the archive anyway, give it another --time."));
+            .hint("To import the archive anyway, give it a --time that the snapshot does not have."));
         }
     }
     Ok(())
 }
 
-/// Whether a snapshot of the same time came from this archive. An archive has no id, and may have moved to another
+/// Whether a snapshot came from this archive. An archive has no id, and may have moved to another
 /// directory, so its file name and its sources decide.
 fn is_same_archive(snapshot: &Snapshot, import: &OpenedImport) -> bool {
     let file_name = |origin: &str| Some(Path::new(origin.strip_prefix(ORIGIN_PREFIX)?).file_name()?.to_owned());

@@ -12,7 +12,7 @@ use node_session::{
     command,
     error::{CliError, CommandExit},
     lookup::choose,
-    restore::{other_jobs::RestoredPart, target},
+    restore::{layers::RestoredPart, target},
     selection::{CautionReporter, moment::choose_after_alarm, require_job},
     terminal::{input, output::CommandOutput},
 };
@@ -114,6 +114,7 @@ pub async fn restore(
     excluded.extend_from_slice(&images);
     let first_seconds = (!args.first.is_empty()).then(&seconds);
     let (restored, exit) = Box::pin(files.restore_rest(&excluded, &mut stored_recovery)).await?;
+    let has_flaws = files.has_flaws;
     let exit = if images.is_empty() { exit } else { CommandExit::FileErrors };
 
     if exit == CommandExit::Success {
@@ -136,6 +137,11 @@ pub async fn restore(
     let caveat = missing_files_caveat(&larger_snapshots, &plan);
     let place = destination.result_text(env);
     let text = match exit {
+        CommandExit::Success if has_flaws => {
+            format!(
+                "Restored its files to {place}, but the backups lack some or have them torn, as listed above.{caveat}"
+            )
+        }
         CommandExit::Success => format!("Restored its files to {place}.{caveat}"),
         _ => format!("Some of its files could not be restored.{caveat}"),
     };
@@ -145,11 +151,9 @@ pub async fn restore(
     } else {
         output.result(RecoverReport::Restored { keys, first_seconds, seconds: seconds(), planned, restored }, || text);
     }
-    Ok(Some(if exit == CommandExit::Success && reporter.is_last_good_in_doubt() {
-        CommandExit::FileErrors
-    } else {
-        exit
-    }))
+    // A rebuild of the server goes on to its next steps only after a success.
+    let is_in_doubt = reporter.is_last_good_in_doubt() || has_flaws && !args.is_part_of_setup;
+    Ok(Some(if exit == CommandExit::Success && is_in_doubt { CommandExit::FileErrors } else { exit }))
 }
 
 /// Chooses the snapshots and the destination, with the user's answers. Returns `None` if the user has only previewed.

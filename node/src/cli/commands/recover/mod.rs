@@ -27,7 +27,7 @@ use node_session::{
     error::{CliError, CommandExit, ErrorCode},
     keys::{new_keys, new_keys::NewKeysReport},
     options::{args::DataArgs, paths, patterns},
-    restore::{other_jobs::RestoredPart, target::OverwriteMode},
+    restore::{layers::RestoredPart, target::OverwriteMode},
     selection::moment::TypedMoment,
     session::{ClientSession, client_env},
     terminal::{input, output::CommandOutput},

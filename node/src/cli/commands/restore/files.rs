@@ -1,19 +1,15 @@
-//! Restores files into a directory, with the parts of other jobs and with `--delete`.
+//! Restores files into a directory, and carries out `--delete`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use actors_client::{RestoreRequest, SnapshotReader, SpaceCheck, snapshots::read_job_names};
-use control::snapshots::{Moment, SnapshotCaution, SnapshotRef, newest_of_other_series};
+use actors_client::{RestoreRequest, SnapshotReader, SpaceCheck, snapshots::FolderState};
+use control::snapshots::{Moment, SnapshotCaution};
 use node_host::text::escape_controls;
 use node_session::{
     error::{CliError, CommandExit},
     reader::ReaderSession,
     render::run_result::stopped_error,
-    restore::{
-        delete::RestoreDeletion,
-        other_jobs::{ResolvedFolders, RestoredPart},
-        summary, target,
-    },
+    restore::{delete::RestoreDeletion, layers::RestoredPart, summary, target},
     selection::unreadable_snapshot,
     terminal::{
         output::CommandOutput,
@@ -28,13 +24,10 @@ use repo::{
 
 use super::{
     RestoreArgs,
-    notes::{note_absent_files, note_full_disk, warn_of_emptied_folder, warn_of_other_jobs, warn_of_running_system},
+    notes::{note_full_disk, warn_of_emptied_folder, warn_of_running_system},
     report::{RestoreCommandReport, print_planned, verdict_text},
-    selection::{below_start, select_folders},
+    selection::{below_start, select_state},
 };
-
-/// The most snapshots of other source paths that a restore of `latest` mentions.
-const OTHERS_LISTED_MAX: usize = 5;
 
 /// Restores files into a directory, applies or previews `--delete`, and prints the result.
 pub(super) async fn restore(
@@ -43,23 +36,11 @@ pub(super) async fn restore(
     target: &Path,
     output: CommandOutput,
 ) -> Result<CommandExit, CliError> {
-    let resolved = select_folders(session, args, output).await?;
-    let snapshot = &resolved.snapshot;
-    let mut other_series = Vec::new();
-    // The state of a folder has what all series hold of it.
-    let is_whole_machine = resolved.folders.iter().any(|folder| folder.parent().is_none());
-    if args.source.snapshot == SnapshotRef::Latest && (is_whole_machine || !resolved.is_whole) {
-        let records = session.catalog.records().await?;
-        let of_moment = session.catalog.filter().moment().snapshots(records.iter());
-        other_series = newest_of_other_series(of_moment.into_iter().cloned().collect(), snapshot);
-    }
-    other_series.retain(|other| !resolved.mentions(other) && !other.is_after_loss());
-    other_series.truncate(OTHERS_LISTED_MAX);
-
+    let state = select_state(session, args, output).await?;
+    let snapshot = state.snapshot();
     let mut locked_reader = session.catalog.lock_reader().await?;
     let reader = &mut **locked_reader;
-    let job_names = read_job_names(reader, &other_series).await;
-    warn_of_running_system(reader, args, &resolved, target, output).await;
+    warn_of_running_system(reader, args, &state, target, output).await;
     // With --delete, the parent must not become the target, because the user has not named its other files.
     let target = if args.source.path.as_deref() == Some(target) && !args.delete {
         target::original_directory(reader, snapshot, target).await
@@ -76,17 +57,12 @@ pub(super) async fn restore(
         limits: args.download.limits(),
     };
 
-    let requests = resolved.state.split_request(request);
-    let deletion = if args.delete { Some(RestoreDeletion::plan(reader, &requests[0], output).await?) } else { None };
-    let resume = resume_advice(args, &resolved);
-    let done = run_restore(session, reader, args, requests, &resume, output).await;
+    let requests = state.split_request(request);
+    let deletion = RestoreDeletion::plan(reader, &requests, output).await?;
+    let resume = resume_advice(args, &state);
+    let (mut outcome, seconds, progress) = run_restore(session, reader, args, requests, &resume, output).await?;
     drop(locked_reader);
-    // What --include has not found may be in another job.
-    if done.is_err() && !args.include.is_empty() {
-        warn_of_other_jobs(session, args, &resolved, target);
-    }
-    let (mut outcome, seconds, progress) = done?;
-    if !args.include.is_empty() && outcome.is_empty() && outcome.directories == 0 && !resolved.state.parts.is_empty() {
+    if !args.include.is_empty() && outcome.is_empty() && outcome.directories == 0 && state.layers.len() > 1 {
         return Err(CliError::not_found("nothing was restored: --include selects nothing in these snapshots"));
     }
     // The user may want only the deletions.
@@ -97,7 +73,7 @@ pub(super) async fn restore(
         None => None,
     };
 
-    let layers = resolved.state.parts.iter().map(RestoredPart::of).collect();
+    let layers = state.layers[1..].iter().map(RestoredPart::of).collect();
     let report = RestoreCommandReport {
         deletion: deletion.as_ref(),
         layers,
@@ -120,40 +96,27 @@ pub(super) async fn restore(
     }
     summary::print_notes(&outcome, output);
     if outcome.is_empty() && !has_failed && args.include.is_empty() {
-        Box::pin(warn_of_emptied_folder(session, &resolved, args.source.path.as_deref())).await;
+        Box::pin(warn_of_emptied_folder(session, snapshot, args)).await;
     }
-    note_absent_files(&outcome, &other_series, &job_names, output);
-    let lacks_part = warn_of_other_jobs(session, args, &resolved, target);
     let exit = summary::finish(&outcome, output);
     if outcome.no_space_problems > 0 {
         note_full_disk(outcome.no_space_problems, &resume, output);
     }
     let deletion_exit = deletion.map_or(CommandExit::Success, |deletion| deletion.finish(output));
     if args.delete && !args.yes {
-        // The advice names the id, because `latest` may be another snapshot by then. An id would not spare other jobs.
-        let step = if resolved.state.selected_region.is_some() {
+        // The advice names the id, because `latest` may be another snapshot by then. An id would mean only one job.
+        let step = if state.layers.len() > 1 {
             "add --yes".to_owned()
         } else {
             format!("name snapshot {} and add --yes", snapshot.id.short())
         };
         output.note(&format!("Nothing was changed. To restore and delete, {step}."));
     }
-    Ok(combined_exit(exit, deletion_exit, has_failed, lacks_part))
-}
-
-/// The command's exit code, from those of the restore and of the deletion.
-pub(super) fn combined_exit(
-    restore: CommandExit,
-    deletion: CommandExit,
-    has_failed: bool,
-    lacks_part: bool,
-) -> CommandExit {
-    match restore {
+    Ok(match exit {
         _ if has_failed => CommandExit::Failed,
-        CommandExit::Success if lacks_part && deletion == CommandExit::Success => CommandExit::FileErrors,
-        CommandExit::Success => deletion,
+        CommandExit::Success => deletion_exit,
         exit => exit,
-    }
+    })
 }
 
 /// Checks the target and runs the restore. Returns its outcome, its duration in seconds and its final progress.
@@ -205,18 +168,15 @@ async fn run_restore(
 }
 
 /// The step that resumes a restore. It fixes the snapshots, because `latest` may mean others by then.
-fn resume_advice(args: &RestoreArgs, resolved: &ResolvedFolders) -> String {
+fn resume_advice(args: &RestoreArgs, state: &FolderState) -> String {
     // Another --overwrite than the user's would replace or keep the wrong files.
     let options = if args.overwrite.is_some() { "the same options" } else { "--overwrite if-changed" };
-    let parts = resolved.state.parts.iter().chain(&resolved.state.left_out);
-    let Some(newest_part) = parts.map(|part| part.record.taken_at()).max() else {
-        return format!("restore {} again with {options}", resolved.snapshot.id.short());
-    };
-    if resolved.state.moment != Moment::Now {
-        return format!("repeat this command with {options}");
+    if state.layers.len() == 1 {
+        return format!("restore {} again with {options}", state.snapshot().id.short());
     }
-    let newest = newest_part.max(resolved.snapshot.taken_at());
-    format!("repeat this command with {options} and --at '{}'", newest.utc())
+    let newest = state.layers.iter().map(|layer| layer.record.taken_at()).max().filter(|_| state.moment == Moment::Now);
+    let time = newest.map(|newest| format!(" and --at '{}'", newest.utc()));
+    format!("repeat this command with {options}{}", time.unwrap_or_default())
 }
 
 fn restore_options(args: &RestoreArgs, output: CommandOutput) -> RestoreOptions {

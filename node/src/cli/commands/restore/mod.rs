@@ -26,7 +26,7 @@ use protocol::path::{Path, PathBuf};
 pub(super) use self::report::snapshot_label;
 use self::{
     report::{PlannedAction, RestoreCommandReport},
-    selection::announce,
+    selection::select_state,
 };
 
 /// Restore a snapshot, or part of one.
@@ -35,18 +35,15 @@ use self::{
 /// directly into DEST, and a file becomes DEST/NAME. If DEST is PATH, the file returns to its place. A relative PATH
 /// starts at the current directory, and `~` is your home directory.
 ///
-/// `latest:PATH`, and `latest` with --path, restore the newest files that any job has stored there, and `latest:/`
-/// restores the whole machine. Add --at for an earlier time. After ransomware, `latest --at last-good` restores the
-/// last good files of all jobs.
-///
-/// An id means one snapshot, and so does `latest` alone, which is that of the job `main`. With --job, --tag, --source
-/// or --delete, only one snapshot is read too. If other jobs hold more, a warning gives the command for it.
+/// `latest` and --at mean all jobs together: each file comes from the newest snapshot that covered it. After
+/// ransomware, `--at last-good` restores the last good files. An id, --job, --tag or --source means one snapshot, and so
+/// does `latest` alone after a backup of named paths.
 ///
 /// If an alarm says that the newest files were encrypted or lost, a terminal asks which ones you want. A script gets the
 /// exit code 1 unless it gives an id, `--at last-good`, `--at now` or a time.
 ///
-/// The exit code is 3 if `latest` had to pass over a snapshot that cannot be read, if another job's part of PATH was
-/// not restored, or if files of other accounts were left out.
+/// The exit code is 3 if a restored file changed while it was backed up, if no backup could read a file, if `latest` had
+/// to pass over a snapshot that cannot be read, or if files of other accounts were left out.
 ///
 /// DEST takes the owner and permissions of the restored directory if it was empty, or if its own path ends with PATH,
 /// as /mnt/home/ann does for /home/ann. DEST may contain other files, and may be a symbolic link to a directory.
@@ -208,8 +205,7 @@ async fn restore_device(
     device: &Path,
     output: CommandOutput,
 ) -> Result<CommandExit, CliError> {
-    let snapshot = session.resolve_to_restore(&args.source).await?;
-    announce(session, &snapshot, output).await?;
+    let snapshot = select_state(session, args, output).await?.snapshot().clone();
     let trusts_directories = args.trust_directories;
     let request = DeviceRequest { image, device, is_dry_run: args.dry_run, is_confirmed: args.yes, trusts_directories };
     let started = session.env().clock.monotonic();
@@ -220,5 +216,5 @@ async fn restore_device(
         let verb = if args.dry_run { "Would write" } else { "Wrote" };
         format!("{verb} the image of {} to the device {}", human::bytes(outcome.bytes), safe_path(device))
     });
-    Ok(CommandExit::Success)
+    Ok(if outcome.flaws.count == 0 { CommandExit::Success } else { CommandExit::FileErrors })
 }

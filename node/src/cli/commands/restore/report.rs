@@ -8,7 +8,7 @@ use node_session::{
     render::{json_lines::json_line, run_result::RunFailureJson},
     restore::{
         delete::DeletionReport,
-        other_jobs::RestoredPart,
+        layers::RestoredPart,
         summary::{self, RestoreStatsJson},
     },
     terminal::output::{CommandOutput, print_line},
@@ -41,7 +41,10 @@ impl RestoreCommandReport<'_> {
     ) -> Self {
         Self {
             snapshot: snapshot.id.to_string(),
-            complete: snapshot.commit.complete && !outcome.has_withheld,
+            complete: snapshot.commit.complete
+                && !outcome.has_withheld
+                && outcome.flaws.count == 0
+                && !session.cautions.is_incomplete(),
             larger_snapshots: session.cautions.larger_snapshots().iter().map(ToString::to_string).collect(),
             layers: Vec::new(),
             stats: summary::json(outcome, seconds),

@@ -1,12 +1,7 @@
 //! Selects what a restore reads: the snapshots, and the paths in them.
 
-use actors_client::snapshots::read_job_names;
-use node_session::{
-    error::CliError,
-    reader::ReaderSession,
-    restore::other_jobs::{self, ResolvedFolders},
-    terminal::output::CommandOutput,
-};
+use actors_client::snapshots::{FolderState, read_job_names};
+use node_session::{error::CliError, reader::ReaderSession, restore::layers, terminal::output::CommandOutput};
 use protocol::{
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
@@ -15,41 +10,28 @@ use protocol::{
 use super::{RestoreArgs, report::snapshot_label};
 
 /// Resolves the address with the help of the `--path` values, and prints the snapshots that it means.
-pub(super) async fn select_folders(
+pub(super) async fn select_state(
     session: &ReaderSession,
     args: &RestoreArgs,
     output: CommandOutput,
-) -> Result<ResolvedFolders, CliError> {
-    let mut resolved = Box::pin(ResolvedFolders::of(session, &args.source, &absolute_paths(args))).await?;
-    // The snapshot's exclusions decide what is deleted, and they say nothing about the files of another job.
-    if args.delete {
-        resolved.state.leave_out_parts(&resolved.snapshot);
-        if let Some(error) = resolved.state.error.clone() {
-            let id = resolved.snapshot.id.short();
-            return Err(CliError::from(error).hint(format!(
-                "Nothing was changed, because --delete must spare the files of other jobs, and one of their snapshots \
-                 cannot be read. To go by one snapshot alone, name {id} in place of `latest`."
-            )));
-        }
+) -> Result<FolderState, CliError> {
+    let state = session.resolve_to_restore(&args.source, &absolute_paths(args)).await?;
+    let first = state.snapshot();
+    if args.delete && session.cautions.is_incomplete() {
+        return Err(CliError::invalid(
+            "nothing was changed, because --delete must spare the files of a snapshot that cannot be read",
+        )
+        .hint(format!("To go by one snapshot alone, name {} in place of `latest`.", first.id.short())));
     }
 
-    announce(session, &resolved.snapshot, output).await?;
-    for part in &resolved.state.parts {
-        output.status(&other_jobs::supplied_note(part).text);
-        warn_of_failed_dumps(session, &part.record).await?;
+    let names = read_job_names(&mut **session.catalog.lock_reader().await?, std::slice::from_ref(first)).await;
+    output.status(&format!("Snapshot {}", snapshot_label(first, &names)));
+    warn_of_failed_dumps(session, first).await?;
+    for layer in &state.layers[1..] {
+        output.status(&layers::supplied_note(layer));
+        warn_of_failed_dumps(session, &layer.record).await?;
     }
-    Ok(resolved)
-}
-
-/// Prints the id and the time of the selected snapshot.
-pub(super) async fn announce(
-    session: &ReaderSession,
-    snapshot: &SnapshotRecord,
-    output: CommandOutput,
-) -> Result<(), CliError> {
-    let names = read_job_names(&mut **session.catalog.lock_reader().await?, std::slice::from_ref(snapshot)).await;
-    output.status(&format!("Snapshot {}", snapshot_label(snapshot, &names)));
-    warn_of_failed_dumps(session, snapshot).await
+    Ok(state)
 }
 
 async fn warn_of_failed_dumps(session: &ReaderSession, snapshot: &SnapshotRecord) -> Result<(), CliError> {
@@ -61,7 +43,7 @@ async fn warn_of_failed_dumps(session: &ReaderSession, snapshot: &SnapshotRecord
 }
 
 /// The values of --path as absolute paths in the snapshot.
-fn absolute_paths(args: &RestoreArgs) -> Vec<PathBuf> {
+pub(super) fn absolute_paths(args: &RestoreArgs) -> Vec<PathBuf> {
     let start = args.source.path.as_deref().unwrap_or(Path::new("/"));
     args.paths.iter().map(|path| start.join(below_start(path)).components().collect()).collect()
 }

@@ -37,21 +37,6 @@ fn a_device_takes_only_one_whole_image() {
 }
 
 #[test]
-fn a_restore_succeeds_only_if_each_of_its_steps_has() {
-    use CommandExit::{Failed, FileErrors, Success};
-    for (restore, deletion, has_failed, lacks_part, expected) in [
-        (Success, Success, false, false, Success),
-        (FileErrors, Success, false, false, FileErrors),
-        (Success, FileErrors, false, false, FileErrors),
-        (Success, Success, false, true, FileErrors),
-        (Success, Success, true, false, Failed),
-        (FileErrors, FileErrors, true, true, Failed),
-    ] {
-        assert_eq!(files::combined_exit(restore, deletion, has_failed, lacks_part), expected);
-    }
-}
-
-#[test]
 fn a_restore_fails_if_it_had_files_to_restore_and_has_restored_none() {
     let nothing = RestoreOutcome::default();
     assert!(report::total_failure(&nothing).is_none());

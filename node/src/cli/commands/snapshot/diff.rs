@@ -1,7 +1,7 @@
 //! The `snapshot diff` command.
 
 use actors_client::snapshots::read_job_names;
-use control::snapshots::{SnapshotRef, is_same_job};
+use control::snapshots::SnapshotRef;
 use node_host::{human, text::listed_path};
 use node_session::{
     error::{CliError, CommandExit},
@@ -23,7 +23,8 @@ use crate::cli::commands::restore::snapshot_label;
 
 /// Show the differences between two snapshots.
 ///
-/// Without arguments, the last two backups of the job `main` are compared, or those of --job.
+/// `latest` and `latest~N` mean all jobs together. Without arguments, the machine is compared with its state at the
+/// previous backup of the job `main`, and with --job the last two backups of that job are compared.
 ///
 /// Each changed path is printed with a sign: + added, - removed, M content modified, U only metadata changed (mode,
 /// owner, time or extended attributes), T type changed, R moved or renamed. A moved directory has one line, followed by
@@ -103,18 +104,17 @@ pub async fn run(args: SnapshotDiffArgs, output: CommandOutput) -> Result<Comman
 async fn diff(session: &ReaderSession, args: SnapshotDiffArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let paths = std::slice::from_ref(&args.path);
     let is_bare = args.before.is_none();
-    let before = session.resolve(&args.before.unwrap_or(SnapshotRef::BeforeLatest(1)).into(), paths).await?;
-    let after = session.resolve(&args.after.unwrap_or(SnapshotRef::Latest).into(), paths).await?;
-    let records = session.catalog.records().await?;
-    let mut reader = session.catalog.lock_reader().await?;
+    let before = session.resolve_state(&args.before.unwrap_or(SnapshotRef::BeforeLatest(1)).into(), paths).await?;
+    let after = session.resolve_state(&args.after.unwrap_or(SnapshotRef::Latest).into(), paths).await?;
     if is_bare {
-        let names = read_job_names(&mut **reader, std::slice::from_ref(&after)).await;
-        let [first, second] = [&before, &after].map(|snapshot| snapshot_label(snapshot, &names));
+        let snapshots = [&before, &after].map(|state| state.snapshot().clone());
+        let names = read_job_names(&mut **session.catalog.lock_reader().await?, &snapshots).await;
+        let [first, second] = snapshots.map(|snapshot| snapshot_label(&snapshot, &names));
         output.status(&format!("Comparing snapshot {first} with {second}"));
-        if !args.read.is_filtered() && records.iter().any(|record| !is_same_job(record, &after)) {
-            output.status("This machine has other jobs too. To compare the backups of one, add --job NAME.");
-        }
     }
+    let (before, after) = (session.tree_of(before).await?, session.tree_of(after).await?);
+    let view = before.view_with(&after, &session.catalog).await?;
+    let (before, after) = (&before.snapshot, &after.snapshot);
 
     // The other end of a move may come later in the walk, so a first pass finds the moves.
     let mut finder = MoveFinder::default();
@@ -123,7 +123,7 @@ async fn diff(session: &ReaderSession, args: SnapshotDiffArgs, output: CommandOu
         true
     };
     // The second pass reports damage, after the changes that come before it.
-    if let Err(error) = reader.diff(&before, &after, args.path.clone(), &mut record).await
+    if let Err(error) = repo::compare_snapshots(&view, before, after, &args.path, &mut record).await
         && !matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound)
     {
         return Err(error.into());
@@ -137,7 +137,7 @@ async fn diff(session: &ReaderSession, args: SnapshotDiffArgs, output: CommandOu
         }
         totals.lines_of(change, &moves).iter().all(|line| print_line(line))
     };
-    let summary = reader.diff(&before, &after, args.path, &mut visit).await?;
+    let summary = repo::compare_snapshots(&view, before, after, &args.path, &mut visit).await?;
 
     let DiffSummary {
         added,

@@ -44,7 +44,7 @@ With --json, each file is one object on its own line. In `path` and `target`,
 bytes that are not UTF-8 are replaced. `total_size` and `total_files` describe
 a directory that was measured."))]
 pub struct SnapshotLsArgs {
-    /// The snapshot: an id prefix, `latest` or `latest~N`. With a path, `latest` is the newest snapshot that has it.
+    /// The snapshot: an id prefix, `latest` or `latest~N`. `latest` and --at mean all jobs together.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
     address: SnapshotAddress,
     /// The path in the snapshot to list. A relative one starts at the current directory. Default: /.
@@ -81,12 +81,13 @@ struct SnapshotLsItem {
 }
 
 /// Runs `snapshot ls`.
-pub async fn run(args: SnapshotLsArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
-    let start = selection::either_path(&args.address, args.path)?.unwrap_or_else(|| "/".into());
+pub async fn run(mut args: SnapshotLsArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    args.address.path = selection::either_path(&args.address, args.path)?;
+    let start = args.address.path.clone().unwrap_or_else(|| "/".into());
     let session = args.read.open(output).await?;
     let listed = async {
-        let record = session.resolve(&args.address, std::slice::from_ref(&start)).await?;
-        let mut reader = session.catalog.lock_reader().await?;
+        let tree = session.tree_of(session.resolve_state(&args.address, &[]).await?).await?;
+        let view = tree.view(&session.catalog).await?;
         let mut sizes =
             DirectorySizer::with_budget(if args.sort == LsOrder::Size { u64::MAX } else { MEASURED_BYTES_MAX });
         let mut largest = LargestItems::new(SORTED_MAX);
@@ -100,7 +101,7 @@ pub async fn run(args: SnapshotLsArgs, output: CommandOutput) -> Result<CommandE
             largest.offer(shown_size(entry, total).unwrap_or(0), row);
             true
         };
-        let listed = reader.ls_measured(&record, start, args.recursive, &mut sizes, &mut visit).await;
+        let listed = repo::ls_with_sizes(&view, &tree.snapshot, &start, args.recursive, &mut sizes, &mut visit).await;
 
         let dropped = largest.dropped_count();
         let _ = largest.into_sorted().into_iter().all(LsRow::print);

@@ -69,6 +69,8 @@ fn torn_file_is_a_health_issue_and_its_restore_warns() {
         assert_eq!(machine.readings(), ["disk=live"]);
         let restored = run(&mut machine.shell("rm -rf out writing; \"$NUTHATCH\" restore latest out"));
         assert!(restored.stderr.contains("disk/image changed while it was backed up"), "{restored:?}");
+        let dumped = run(&mut machine.shell("\"$NUTHATCH\" dump latest:disk/image >/dev/null"));
+        assert_eq!([restored.code, dumped.code], [3, 3], "{dumped:?}");
         machine.back_up(sources).well();
         assert_eq!(machine.health(), "good");
     }

@@ -75,7 +75,7 @@ impl Household {
     fn restore(&self, location: &str) -> Done {
         let _ = fs::remove_dir_all(self.fleet.path("target"));
         let mut restore = self.as_owner();
-        restore.args(["restore", "latest", &self.fleet.file("target"), "--json"]);
+        restore.args(["restore", "latest", &self.fleet.file("target"), "--at", "now", "--json"]);
         run(restore.args(["--kit-file", &self.fleet.file("kit"), "--from-storage", location]))
     }
 

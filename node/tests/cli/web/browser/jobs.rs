@@ -181,8 +181,8 @@ pub(super) fn release_a_hold(browser: &mut Browser, fleet: &Fleet) {
     browser.follow("#holds a", "Release");
     expect(browser, "forgets 1, keeps 1");
     assert!(is_held(fleet, OTHER));
-    browser.follow("button", "Release 1 hold");
-    expect(browser, "Released 1 hold");
+    browser.follow("button", "Release 2 holds");
+    expect(browser, "Released 2 holds");
     assert_eq!([is_held(fleet, OTHER), is_held(fleet, OWN)], [false, true]);
 }
 

@@ -10,7 +10,7 @@ use axum::{
 };
 use control::{
     orders::check_restore_path,
-    snapshots::{Moment, ORDERED_MOMENTS, has_earlier_good_state},
+    snapshots::{Moment, has_earlier_good_state},
 };
 use node_admin::order::parse_restore_source;
 use node_host::text::safe_path;
@@ -60,6 +60,8 @@ struct OrderRestorePage {
     command: CommandLine,
     needs_sudo: bool,
     is_not_back: bool,
+    /// The moment that the Restore pages have shown, if it may have files of other snapshots than the named one.
+    browsed_moment: Option<Moment>,
     error: Option<PageError>,
 }
 
@@ -68,7 +70,7 @@ struct OrderRestorePage {
 pub(crate) struct OrderRestoreForm {
     /// The snapshot's full id, or nothing for the latest.
     snapshot: String,
-    /// The answer to the question after an alarm: one of `ORDERED_MOMENTS`.
+    /// The answer to the question after an alarm: `last-good` or `now`.
     at: String,
     /// The path as it was typed.
     path: String,
@@ -130,7 +132,15 @@ impl OrderRestorePage {
             command = command.option("--at", "last-good");
         }
         let obstacle = obstacle(&health);
+        let browsed_moment = snapshot
+            .filter(|chosen| !form.browsed.is_empty() && chosen.commit.complete)
+            .filter(|chosen| snapshots.iter().any(|other| other.commit.series != chosen.commit.series))
+            .map(|chosen| match Moment::ending_with(&snapshots, chosen) {
+                Moment::Now => Moment::At(chosen.taken_at()),
+                moment => moment,
+            });
         Ok(Self {
+            browsed_moment,
             is_after_loss,
             has_hold,
             is_chosen_after_loss: snapshot.is_some_and(|chosen| !good_snapshots.contains(&chosen)),
@@ -151,12 +161,17 @@ impl OrderRestorePage {
 
     async fn give_order(&self, fleet: &FleetState) -> Result<Response, PageError> {
         let mut source = self.form.source()?;
-        let moment = ORDERED_MOMENTS.into_iter().find(|(word, _)| *word == self.form.at && self.is_after_loss);
-        let address = format!("{}:{}", source.snapshot, safe_path(StoredPath::new(OsStr::from_bytes(&source.path.0))));
+        let is_answer = |moment: &Moment| self.is_after_loss && moment.ordered_word() == self.form.at;
+        let moment = [Moment::Now, Moment::LastGood].into_iter().find(is_answer).or(self.browsed_moment);
+        let snapshot = if moment.is_some() { "latest" } else { &source.snapshot };
+        let address = format!("{snapshot}:{}", safe_path(StoredPath::new(OsStr::from_bytes(&source.path.0))));
         let mut command = self.page.operator_command("order restore").arg(&self.machine.command_arg).arg(address);
-        if let Some((word, _)) = moment {
-            source.snapshot = word.into();
-            command = command.option("--at", word);
+        if let Some(moment) = moment {
+            source.snapshot = moment.ordered_word();
+            command = command.option(
+                "--at",
+                node_session::selection::moment::at_value(moment).unwrap_or_else(|| moment.ordered_word()),
+            );
         } else if self.is_after_loss {
             return Err(PageError::invalid("nothing was ordered: choose the last good files or the newest ones"));
         }

@@ -279,7 +279,13 @@ impl HistoryImporter<'_> {
         let OldSnapshot { taken_at, host, sources, mut tags, pins, description, bytes, .. } = snapshot.clone();
         tags.extend(pins.iter().map(|pin| format!("pin:{pin}")));
         let (series, series_paths) = self.series_groups.series_of(program, snapshot);
-        let origin = ImportOrigin { taken_at, name: snapshot.origin(program), series, is_pinned: !pins.is_empty() };
+        let origin = ImportOrigin {
+            taken_at,
+            is_dated_by_contents: false,
+            name: snapshot.origin(program),
+            series,
+            is_pinned: !pins.is_empty(),
+        };
         let import =
             OpenedImport { origin, entries, host, sources, series_paths: Some(series_paths), tags, description, bytes };
         store_import(self.client, self.env.clock.clone(), import, &self.cancel, self.output).await

@@ -9,7 +9,7 @@ mod supersede;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use actors_client::{Client, ResourceLimits, RestoreRequest, SnapshotReader as _};
+use actors_client::{Client, ResourceLimits, RestoreRequest, SnapshotReader as _, snapshots::StateLayer};
 use env::{Env, run_blocking};
 use node_host::{
     human,
@@ -17,7 +17,7 @@ use node_host::{
 };
 use node_session::{
     error::{CliError, CommandExit},
-    render::run_result::{note_never_saved, stopped_error},
+    render::run_result::stopped_error,
     restore::{summary, summary::RestoreStatsJson, target},
     selection::CautionReporter,
     terminal::{
@@ -26,7 +26,6 @@ use node_session::{
     },
 };
 use protocol::{
-    ids::SnapshotId,
     path::{Path, PathBuf},
     time::UnixMillis,
 };
@@ -78,8 +77,8 @@ pub struct RecoveryRestore<'a> {
     keeps_only_edits: bool,
     /// Whether files may be left that an earlier run has taken from older snapshots because of damage.
     has_older_files: bool,
-    /// The snapshots of the steps that have ended.
-    summarized: BTreeSet<SnapshotId>,
+    /// Whether the snapshots have a file torn, or lack one. Another run would not change that.
+    pub has_flaws: bool,
     /// The counts for the notes on owners, which are printed once, at the end.
     owner_counts: RestoreOutcome,
 }
@@ -92,10 +91,11 @@ impl<'a> RecoveryRestore<'a> {
         client: &'a mut Client,
         plan: &'a RecoveryPlan,
         destination: &'a RecoveryDestination,
-        options: RestoreOptions,
+        mut options: RestoreOptions,
         limits: ResourceLimits,
         (output, reporter): (CommandOutput, &'a CautionReporter),
     ) -> Result<Self, CliError> {
+        options.selection.supplied = Arc::new(StateLayer::supplied_by(&plan.state.layers));
         let mut files = Self {
             env,
             client,
@@ -111,7 +111,7 @@ impl<'a> RecoveryRestore<'a> {
             overwrite_for_older: OverwritePolicy::Never,
             keeps_only_edits: false,
             has_older_files: false,
-            summarized: BTreeSet::new(),
+            has_flaws: false,
             owner_counts: RestoreOutcome::default(),
         };
         for step in steps::all_steps(plan, destination) {
@@ -300,9 +300,10 @@ impl<'a> RecoveryRestore<'a> {
         }
         let done = self.restore(self.request(step, selected, restored_first)).await?;
         // The remaining restore skips this path, so only this one can warn of its files.
-        let torn_files = done.outcome.torn_files.clone();
+        let flaws = done.outcome.flaws.clone();
+        self.has_flaws |= flaws.count > 0;
         let older = done.outcome.older_entries.clone();
-        summary::print_notes(&RestoreOutcome { torn_files, older_entries: older, ..Default::default() }, self.output);
+        summary::print_notes(&RestoreOutcome { flaws, older_entries: older, ..Default::default() }, self.output);
         Ok(Some(done.outcome))
     }
 
@@ -376,9 +377,7 @@ impl<'a> RecoveryRestore<'a> {
         counts.owners_renumbered = counts.owners_renumbered.max(std::mem::take(&mut own.owners_renumbered));
         counts.owners_mistaken = counts.owners_mistaken.max(std::mem::take(&mut own.owners_mistaken));
         summary::print_notes(&own, self.output);
-        if self.summarized.insert(record.id) {
-            note_never_saved(outcome.backup_problems, self.output);
-        }
+        self.has_flaws |= outcome.flaws.count > 0;
         summary::finish(outcome, self.output);
         RestoredSnapshot { snapshot: record.id.to_string(), outcome: summary::json(outcome, seconds) }
     }

@@ -16,12 +16,7 @@ use control::{
     snapshots::{JobNames, Moment, latest_candidates},
 };
 use node_host::{human, text::safe_path};
-use node_session::{
-    command,
-    error::CliError,
-    selection::{CautionWording, moment},
-    terminal::input,
-};
+use node_session::{command, error::CliError, selection::CautionWording, terminal::input};
 use protocol::{
     job::JobName,
     path::{Path, PathBuf},
@@ -95,7 +90,7 @@ impl RecoveryPlan {
 
         let own: Vec<_> = all.into_iter().filter(|snapshot| snapshot.client == client.enrollment().client).collect();
         for job in jobs_without_snapshot(client, &own, &newest_first, &PathRegion::of(["/".into()])).await {
-            plan.notes.push(moment::absent_job_warning(&job));
+            plan.notes.push(CautionWording::of(&control::snapshots::SnapshotCaution::JobAbsent(job.clone())));
             plan.jobs_left_out.insert(job.to_string());
         }
         let left_out: Vec<StateLayer> = plan.state.left_out.iter().map(|(layer, _)| layer.clone()).collect();

@@ -1,7 +1,9 @@
-//! Compares `restore`, `dump` and `recover` with a plain model, on random histories of three overlapping jobs.
+//! Compares every reader with a plain model, on random histories of three overlapping jobs.
+
+mod pages;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
 };
@@ -9,6 +11,7 @@ use std::{
 use proptest::{collection::vec, prelude::*, sample::select};
 use protocol::time::UnixMillis;
 
+use super::mount::Mounted;
 use crate::{
     emergencies::{lost_machine::recover, recovery_kits::words},
     support::{
@@ -149,6 +152,20 @@ fn read(copy: &Path, folder: &str) -> Files {
     files_below(copy).iter().map(|file| (in_folder(file), fs::read_to_string(file).unwrap())).collect()
 }
 
+/// The paths of the files in the JSON lines of a command, relative to the machine's directory.
+fn listed_files(machine: &Member<'_>, args: &[&str]) -> BTreeSet<PathBuf> {
+    let done = machine.run(args);
+    assert_eq!(done.code, 0, "{done:?}");
+    let lines = done.stdout.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+    let files = lines.filter(|line| line["kind"] == "file" && line["change"] != "metadata");
+    files.map(|line| Path::new(line["path"].as_str().unwrap()).strip_prefix(machine.path("")).unwrap().into()).collect()
+}
+
+/// The files that are not the same in two states.
+fn differences(before: &Files, after: &Files) -> BTreeSet<PathBuf> {
+    before.keys().chain(after.keys()).filter(|file| before.get(*file) != after.get(*file)).cloned().collect()
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: std::env::var("PROPTEST_CASES").map_or(3, |cases| cases.parse().unwrap()),
@@ -174,11 +191,22 @@ proptest! {
             expected.retain(|file, _| file.starts_with(folder));
             let address = format!("latest:{}", machine.file(folder));
             let out = format!("out-{count}");
-            let done = machine.run(&["restore", &address, &machine.file(&out), "--at", &just_after(&backups[count - 1])]);
+            let at = just_after(&backups[count - 1]);
+            let restore = ["restore", &address, &machine.file(&out), "--at", &at];
+            let done = machine.run(&restore);
             if expected.is_empty() {
                 done.fails(1, "not_found", &[]);
             } else {
                 done.well();
+                prop_assert_eq!(&read(&machine.path(&out), folder), &expected, "{} after backup {}", folder, count);
+                let listed = listed_files(&machine, &["ls", &address, "--recursive", "--at", &at]);
+                prop_assert_eq!(listed, expected.keys().cloned().collect(), "{} after backup {}", folder, count);
+
+                for file in files_below(&machine.path(&out)) {
+                    put(&file, "edited");
+                    put(&file.with_file_name("extra"), "new");
+                }
+                machine.run(&[&restore[..], &["--overwrite", "if-changed", "--delete", "--yes"]].concat()).well();
                 prop_assert_eq!(read(&machine.path(&out), folder), expected, "{} after backup {}", folder, count);
             }
         }
@@ -186,6 +214,21 @@ proptest! {
         machine.run(&["dump", &format!("latest:{}", machine.file("top")), "--target", &machine.file("top.tar")]).well();
         tar::Archive::new(fs::File::open(machine.path("top.tar")).unwrap()).unpack(machine.path("tar")).unwrap();
         prop_assert_eq!(read(&machine.path("tar/top"), "top"), model(&jobs, &backups));
+
+        machine.run(&["restore", "latest", &machine.file("whole")]).well();
+        prop_assert_eq!(read(&restored_path(&machine.path("top"), &machine.path("whole")), "top"), model(&jobs, &backups));
+
+        let mounted = Mounted::start(machine.fleet.client_command(&machine.name, &["mount"]), machine.path("mount"));
+        for latest in ["latest", "snapshots/latest"] {
+            prop_assert_eq!(read(&mounted.path(latest, &machine.path("top")), "top"), model(&jobs, &backups));
+        }
+        drop(mounted);
+
+        if let Some((previous, _)) = backups.iter().enumerate().rev().filter(|(_, backup)| backup.job == 0).nth(1) {
+            let expected = differences(&model(&jobs, &backups[..=previous]), &model(&jobs, &backups));
+            prop_assert_eq!(listed_files(&machine, &["diff"]), expected);
+        }
+        pages::compare(&machine, &jobs, &backups, &folders);
 
         let count = 1 + recovered.index(backups.len());
         let options = ["--to", &machine.file("back"), "--at", &just_after(&backups[count - 1]), "--yes"];
