@@ -104,8 +104,8 @@ pub use damaged_objects::DamagedObjects;
 pub use data_dirs::DataDir as RoleDirectory;
 pub use decrypt::ChunkDecryptor;
 pub use diff::{
-    AddedData, AddedPath, ChangeKind, DiffRun, DiffSummary, MoveEnd, MoveFinder, Moves, PathChange, compare_snapshots,
-    diff, find_added_data,
+    AddedData, AddedPath, ChangeKind, DiffSummary, MoveEnd, MoveFinder, Moves, PathChange, compare_snapshots,
+    find_added_data,
 };
 pub use encrypt::ChunkEncryptor;
 pub use error::{RepoError, RepoErrorKind};
@@ -114,7 +114,7 @@ pub use find::{FoundPath, NamePattern, PathVersion, SnapshotSearch, SnapshotSet}
 pub use index::{ChunkIndex, FallbackIndex, IndexSegments, ListedPack};
 pub use keys::{AuthorKeys, RepoKeys};
 pub use last_state::{LastState, SnapshotLayer, is_stream, journal_paths_of, sources};
-pub use ls::{ListRun, MeasuredVisitor, ls, ls_with_sizes};
+pub use ls::{MeasuredVisitor, ls_with_sizes};
 pub use objects::{
     ExpectedObject, RepoObjects, probe_lost_objects,
     uplink::{MeteredUpload, UploadMeter},

@@ -2,14 +2,11 @@
 
 use protocol::{
     format::tree::{Entry, EntryContent},
-    names::ObjectName,
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use crate::{
-    context::RepoContext,
     error::RepoError,
-    index::IndexSegments,
     sizes::{DirectorySize, DirectorySizer},
     view::{
         SnapshotView,
@@ -18,36 +15,11 @@ use crate::{
     },
 };
 
-/// The snapshot and path to list.
-#[derive(Debug, Clone)]
-pub struct ListRun {
-    /// The commit object of the snapshot.
-    pub snapshot: ObjectName,
-    /// The segments in which its chunks are.
-    pub segments: IndexSegments,
-    /// An absolute path in the snapshot. A directory yields its entries, and anything else yields itself.
-    pub path: PathBuf,
-    /// Whether directories below are listed as well.
-    pub recursive: bool,
-}
-
 /// A callback for each path with its entry, and its size if it is a measured directory. It returns false to stop.
 pub type MeasuredVisitor<'a> = dyn FnMut(&Path, &Entry, Option<DirectorySize>) -> bool + Send + 'a;
 
-/// Calls `visit` with the path and entry of everything that the run names, in
-/// order, until `visit` returns false.
-pub async fn ls(
-    context: &RepoContext,
-    run: ListRun,
-    visit: &mut (dyn FnMut(&Path, &Entry) -> bool + Send),
-) -> Result<(), RepoError> {
-    let view = SnapshotView::new(context.clone(), run.segments);
-    let snapshot = view.open_snapshot(run.snapshot).await?;
-    let sizes = &mut DirectorySizer::with_budget(0);
-    ls_with_sizes(&view, &snapshot, &run.path, run.recursive, sizes, &mut |path, entry, _| visit(path, entry)).await
-}
-
-/// Like [`ls`] for an open snapshot, and measures each directory as far as `sizes` allows.
+/// Calls `visit` with the entries of the directory `start` in order, or with anything else itself. It measures each
+/// directory as far as `sizes` allows.
 #[env::boxed]
 pub async fn ls_with_sizes(
     view: &SnapshotView,

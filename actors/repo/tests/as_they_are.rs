@@ -20,14 +20,14 @@ use crate::support::{self, World, files::Happening, noise};
 const SOURCE: &[&str] = &["/src"];
 
 async fn entry(world: &World, path: &str) -> Entry {
-    let job = repo::ListRun {
+    let job = crate::support::reading::ListRun {
         snapshot: world.history.last().unwrap().commit_facts.object,
         segments: world.segments(),
         path: path.into(),
         recursive: false,
     };
     let mut found = None;
-    repo::ls(&world.context, job, &mut |_, entry| {
+    crate::support::reading::ls(&world.context, job, &mut |_, entry| {
         found = Some(entry.clone());
         true
     })

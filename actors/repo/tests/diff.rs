@@ -3,13 +3,13 @@
 use std::sync::atomic::Ordering;
 
 use env::files::Kind;
-use repo::{ChangeKind, DiffRun, DiffSummary, RepoError};
+use repo::{ChangeKind, DiffSummary, RepoError};
 
 use crate::support::{World, noise};
 
 async fn diff(world: &World, path: &str) -> Result<(Vec<(ChangeKind, String)>, DiffSummary), RepoError> {
     let [.., before, after] = &world.history[..] else { unreachable!("two backups were made") };
-    let job = DiffRun {
+    let job = crate::support::reading::DiffRun {
         before: before.commit_facts.object,
         after: after.commit_facts.object,
         segments: world.segments(),
@@ -20,7 +20,7 @@ async fn diff(world: &World, path: &str) -> Result<(Vec<(ChangeKind, String)>, D
         changes.push((change.kind, change.path.display().to_string()));
         true
     };
-    let summary = repo::diff(&world.context, job, &mut visit).await?;
+    let summary = crate::support::reading::diff(&world.context, job, &mut visit).await?;
     Ok((changes, summary))
 }
 
@@ -154,12 +154,12 @@ async fn consumer_can_stop_a_diff_early() {
     let [before, after] = &world.history[..] else { unreachable!("two backups were made") };
     let before = before.commit_facts.object;
     let after = after.commit_facts.object;
-    let job = DiffRun { before, after, segments: world.segments(), path: "/".into() };
+    let job = crate::support::reading::DiffRun { before, after, segments: world.segments(), path: "/".into() };
     let mut reported = 0;
     let mut visit = |_: &repo::PathChange<'_>| {
         reported += 1;
         reported < 3
     };
-    repo::diff(&world.context, job, &mut visit).await.unwrap();
+    crate::support::reading::diff(&world.context, job, &mut visit).await.unwrap();
     assert_eq!(reported, 3);
 }

@@ -70,9 +70,10 @@ async fn kept_by_backup(ignore_files: &[(&str, String)]) -> BTreeSet<String> {
         world.files.write(source.join(parent).join(".nuthatchignore"), text.clone());
     }
     let snapshot = world.backup(&["/src"]).await.commit_facts.object;
-    let job = repo::ListRun { snapshot, segments: world.segments(), path: source.into(), recursive: true };
+    let job =
+        crate::support::reading::ListRun { snapshot, segments: world.segments(), path: source.into(), recursive: true };
     let mut paths = BTreeSet::new();
-    repo::ls(&world.context, job, &mut |path, _| {
+    crate::support::reading::ls(&world.context, job, &mut |path, _| {
         paths.insert(path.strip_prefix(source).unwrap().to_str().unwrap().to_owned());
         true
     })

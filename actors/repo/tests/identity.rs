@@ -150,13 +150,13 @@ async fn snapshots_are_listed_and_shown() {
     assert_eq!(shown.commit.facts(outcome.commit_facts.object), outcome.commit_facts);
     assert_eq!((shown.manifest.host.as_str(), shown.manifest.stats.files), ("nest", 6));
     let mut paths = Vec::new();
-    let job = repo::ListRun {
+    let job = crate::support::reading::ListRun {
         snapshot: outcome.commit_facts.object,
         segments: world.segments(),
         path: "/home/u/deep".into(),
         recursive: true,
     };
-    repo::ls(&world.context, job, &mut |path, _| {
+    crate::support::reading::ls(&world.context, job, &mut |path, _| {
         paths.push(path.to_string_lossy().into_owned());
         true
     })

@@ -270,13 +270,13 @@ async fn hard_links_are_read_once_and_linked_again() {
     assert_eq!((restored.files, restored.others, restored.bytes), (1, 2, 100_000));
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
     let mut entries: Vec<Entry> = Vec::new();
-    let job = repo::ListRun {
+    let job = crate::support::reading::ListRun {
         snapshot: outcome.commit_facts.object,
         segments: world.segments(),
         path: "/src".into(),
         recursive: false,
     };
-    repo::ls(&world.context, job, &mut |_, entry| {
+    crate::support::reading::ls(&world.context, job, &mut |_, entry| {
         entries.push(entry.clone());
         true
     })

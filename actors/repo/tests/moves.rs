@@ -1,6 +1,6 @@
 //! Tests of the recognition of moved files and directories.
 
-use repo::{ChangeKind, DiffRun, MoveFinder, PathChange, SnapshotView};
+use repo::{ChangeKind, MoveFinder, PathChange, SnapshotView};
 
 use crate::support::{World, noise};
 
@@ -26,13 +26,13 @@ async fn world_with(before: Files<'_>, after: Files<'_>) -> World {
 async fn changes(before: Files<'_>, after: Files<'_>) -> Vec<String> {
     let world = world_with(before, after).await;
     let [before, after] = [0, 1].map(|number| world.history[number].commit_facts.object);
-    let run = DiffRun { before, after, segments: world.segments(), path: "/".into() };
+    let run = crate::support::reading::DiffRun { before, after, segments: world.segments(), path: "/".into() };
     let mut finder = MoveFinder::default();
     let mut record = |change: &PathChange<'_>| {
         finder.record(change);
         true
     };
-    repo::diff(&world.context, run.clone(), &mut record).await.unwrap();
+    crate::support::reading::diff(&world.context, run.clone(), &mut record).await.unwrap();
     let moves = finder.finish();
 
     let mut lines = Vec::new();
@@ -51,7 +51,7 @@ async fn changes(before: Files<'_>, after: Files<'_>) -> Vec<String> {
         }
         true
     };
-    repo::diff(&world.context, run, &mut visit).await.unwrap();
+    crate::support::reading::diff(&world.context, run, &mut visit).await.unwrap();
     lines.iter().map(|line| line.replace("/src/", "")).collect()
 }
 

@@ -19,8 +19,7 @@ use protocol::{
     time::UnixMillis,
 };
 use repo::{
-    AgentRelay, IndexSegments, ListRun, LocalUser, RepoContext, RepoError, RepoErrorKind, RepoKeys, RestoreRun,
-    SnapshotView,
+    AgentRelay, IndexSegments, LocalUser, RepoContext, RepoError, RepoErrorKind, RepoKeys, RestoreRun, SnapshotView,
 };
 
 use crate::support::{MemoryCache, MemoryObjects, World, noise};
@@ -86,13 +85,18 @@ pub fn context(world: &World, agent: &Arc<Agent>) -> RepoContext {
 
 async fn entries(world: &World, agent: &Arc<Agent>) -> Vec<(String, Entry)> {
     let snapshot = agent.own.excerpt.object;
-    let job = ListRun { snapshot, segments: IndexSegments::default(), path: "/".into(), recursive: true };
+    let job = crate::support::reading::ListRun {
+        snapshot,
+        segments: IndexSegments::default(),
+        path: "/".into(),
+        recursive: true,
+    };
     let mut entries = Vec::new();
     let mut visit = |path: &Path, entry: &Entry| {
         entries.push((path.display().to_string(), entry.clone()));
         true
     };
-    repo::ls(&context(world, agent), job, &mut visit).await.unwrap();
+    crate::support::reading::ls(&context(world, agent), job, &mut visit).await.unwrap();
     entries
 }
 

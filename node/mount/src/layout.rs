@@ -3,7 +3,7 @@
 //! If several snapshots make up the machine, `latest` leads to `ids/ID+ID`, which merges them and is not listed.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -30,6 +30,8 @@ use super::{
 const IDS_DIRECTORY: &str = "ids";
 const TIMES_DIRECTORY: &str = "snapshots";
 const LATEST: &str = "latest";
+/// The merged trees that keep their names: those of two days of hourly backups.
+const MERGED_KEPT_MAX: usize = 48;
 /// A listing, or a name that is not known, asks for new snapshots unless that was done this recently.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(1);
 /// The same for `latest`, which a program may pass through for each file that it reads.
@@ -53,8 +55,8 @@ struct SnapshotNames {
     ids: BTreeMap<String, usize>,
     times: BTreeMap<String, usize>,
     latest: Option<usize>,
-    /// The merged trees that `latest` has meant. Programs may still use the earlier ones.
-    merged: BTreeMap<String, Arc<MachineTree>>,
+    /// The merged trees that `latest` has meant, the newest first. Programs may still use the earlier ones.
+    merged: VecDeque<(String, Arc<MachineTree>)>,
     /// The name of the one that it means now.
     merged_latest: Option<String>,
 }
@@ -155,7 +157,9 @@ impl SnapshotNames {
             let name = Vec::from_iter(state.layers.iter().map(|layer| layer.record.id.short())).join("+");
             // A name has at most 255 bytes.
             let name = if name.len() > 255 { blake3::hash(name.as_bytes()).to_string() + "+" } else { name };
-            self.merged.insert(name.clone(), Arc::new(session.tree_of(state).await?));
+            self.merged.retain(|(other, _)| *other != name);
+            self.merged.push_front((name.clone(), Arc::new(session.tree_of(state).await?)));
+            self.merged.truncate(MERGED_KEPT_MAX);
             self.merged_latest = Some(name);
         }
         Ok(())
@@ -175,7 +179,7 @@ impl SnapshotNames {
             times.insert(time, position);
         }
         let latest = listing.iter().position(|snapshot| Some(snapshot.record.id) == latest);
-        Self { listing, ids, times, latest, merged: BTreeMap::new(), merged_latest: None }
+        Self { listing, ids, times, latest, merged: VecDeque::new(), merged_latest: None }
     }
 
     fn child(&self, parent: &Arc<MountNode>, name: &str) -> Option<Arc<MountNode>> {
@@ -185,8 +189,8 @@ impl SnapshotNames {
             (MountNodeRole::MountPoint, LATEST) => self.latest_link(parent, &self.ids, &format!("{IDS_DIRECTORY}/")),
             (MountNodeRole::ByTime, LATEST) => self.latest_link(parent, &self.times, ""),
             (MountNodeRole::ByTime, _) => Some(snapshot_root(parent, name, self.by_time(name)?)),
-            (MountNodeRole::ById, _) => Some(match self.merged.get(name) {
-                Some(tree) => tree_root(parent, name, tree.clone()),
+            (MountNodeRole::ById, _) => Some(match self.merged.iter().find(|(other, _)| other == name) {
+                Some((_, tree)) => tree_root(parent, name, tree.clone()),
                 None => snapshot_root(parent, name, self.by_id(name)?),
             }),
             _ => None,

@@ -233,7 +233,7 @@ impl MountTree {
             return;
         }
         let path = node.path();
-        let is_met = |flaw: &PathProblem| {
+        let is_met = |flaw: &PathProblem, _| {
             let flawed = Path::new(&flaw.path);
             flawed == path || !flaw.is_torn() && flawed.parent() == Some(&path)
         };

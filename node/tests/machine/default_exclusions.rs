@@ -23,9 +23,10 @@ async fn stored(world: &mut World, system: System, sources: &[&str], changes: &[
 
     let snapshot = outcome.commit_facts.object;
     world.history.push(outcome);
-    let job = repo::ListRun { snapshot, segments: world.segments(), path: "/".into(), recursive: true };
+    let job =
+        crate::support::reading::ListRun { snapshot, segments: world.segments(), path: "/".into(), recursive: true };
     let mut paths = Vec::new();
-    repo::ls(&world.context, job, &mut |path, entry| {
+    crate::support::reading::ls(&world.context, job, &mut |path, entry| {
         let is_directory = matches!(entry.what, protocol::format::tree::EntryContent::Directory { .. });
         paths.push(format!("{}{}", path.display(), if is_directory { "/" } else { "" }));
         true

@@ -19,7 +19,6 @@ use env::{
     run_blocking,
 };
 use protocol::{
-    format::tree::Entry,
     path::{OsStr, OsStrExt as _, Path, PathBuf},
     record::Order,
     replicated::{Cause, SnapshotRecord},
@@ -164,14 +163,8 @@ impl Client {
 
     /// Whether a snapshot has a directory at this path.
     async fn is_directory_in(&mut self, snapshot: &SnapshotRecord, path: &Path) -> Result<bool, OrderFailure> {
-        // Listing a directory yields its entries; listing anything else yields the path itself.
-        let mut is_directory = true;
-        let mut visit = |listed: &Path, _: &Entry| {
-            is_directory = listed != path;
-            false
-        };
-        match self.ls(snapshot, path.into(), false, &mut visit).await {
-            Ok(()) => Ok(is_directory),
+        match self.file_at(snapshot, path).await {
+            Ok(file) => Ok(file.is_none()),
             Err(error) if matches!(error.kind, repo::RepoErrorKind::NotFound | repo::RepoErrorKind::Invalid) => {
                 Err(OrderFailure(Cause::PATH_NOT_FOUND, error.full_message()))
             }

@@ -29,8 +29,8 @@ use protocol::{
     replicated::{ClientAttest, Clones, Forgotten, SnapshotRecord},
 };
 use repo::{
-    CancellationToken, DiffRun, DiffSummary, IndexSegments, ListRun, PathChange, ReadData, RepoContext, RepoError,
-    RestoreOptions, RestoreOutcome, RunProgress, Snapshot, VerifyReport, VerifyRun,
+    CancellationToken, DiffSummary, IndexSegments, PathChange, ReadData, RepoContext, RepoError, RestoreOptions,
+    RestoreOutcome, RunProgress, Snapshot, VerifyReport, VerifyRun,
 };
 
 pub(crate) use self::restore::PreparedRestore;
@@ -201,11 +201,27 @@ pub trait SnapshotReader: Send + Sync {
         visit: &mut EntryVisitor<'_>,
     ) -> Result<(), RepoError> {
         let context = self.context_to_read(snapshot).await?;
-        let segments = self.segments(snapshot).await?;
-        let parameters = ListRun { snapshot: snapshot.commit.object, segments, path, recursive };
-        let result = repo::ls(&context, parameters, visit).await;
+        let view = repo::SnapshotView::new(context.clone(), self.segments(snapshot).await?);
+        let listing = async {
+            let shown = view.open_snapshot(snapshot.commit.object).await?;
+            let sizes = &mut repo::DirectorySizer::with_budget(0);
+            repo::ls_with_sizes(&view, &shown, &path, recursive, sizes, &mut |path, entry, _| visit(path, entry)).await
+        };
+        let result = listing.await;
         report_damage_found(self, snapshot, &context).await;
         result
+    }
+
+    /// The entry at a path, unless it is a directory.
+    async fn file_at(&mut self, snapshot: &SnapshotRecord, path: &Path) -> Result<Option<Entry>, RepoError> {
+        let mut file = None;
+        // The listing of anything but a directory is the path itself.
+        let mut visit = |listed: &Path, entry: &Entry| {
+            file = (listed == path).then(|| entry.clone());
+            false
+        };
+        self.ls(snapshot, path.into(), false, &mut visit).await?;
+        Ok(file)
     }
 
     /// Restores.
@@ -260,15 +276,15 @@ pub trait SnapshotReader: Send + Sync {
         path: PathBuf,
         visit: &mut ChangeVisitor<'_>,
     ) -> Result<DiffSummary, RepoError> {
-        if (before.client, before.repository) != (after.client, after.repository) {
-            return Err(RepoError::invalid("these snapshots are in different storages, or under different keys"));
-        }
-        // A snapshot's context also reads its client's earlier snapshots.
-        let later = if before.commit.lease > after.commit.lease { before } else { after };
+        let later = if crate::snapshots::tree::is_stored_later(before, after)? { before } else { after };
         let context = self.context_to_read(later).await?;
-        let segments = self.segments(after).await?;
-        let parameters = DiffRun { before: before.commit.object, after: after.commit.object, segments, path };
-        let result = repo::diff(&context, parameters, visit).await;
+        let view = repo::SnapshotView::new(context.clone(), self.segments(after).await?);
+        let comparison = async {
+            let (before, after) =
+                (view.open_snapshot(before.commit.object).await?, view.open_snapshot(after.commit.object).await?);
+            repo::compare_snapshots(&view, &before, &after, &path, visit).await
+        };
+        let result = comparison.await;
         report_damage_found(self, after, &context).await;
         result
     }

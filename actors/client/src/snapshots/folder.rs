@@ -14,7 +14,7 @@ use protocol::{
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
-use repo::{OverwritePolicy, PathRegion, RepoError, RepoErrorKind, Snapshot};
+use repo::{OverwritePolicy, PathRegion, RepoError, Snapshot};
 
 use super::{
     SelectError, SelectedSnapshot, SelectionScope, StateLayer, StateSearch, jobs_without_snapshot, losses, select,
@@ -31,11 +31,6 @@ pub struct FolderState {
     pub layers: Vec<StateLayer>,
 }
 
-/// Whether a snapshot is an import, or a backup of other paths than those of the policy.
-pub fn is_made_by_hand(snapshot: &Snapshot) -> bool {
-    snapshot.is_foreign() || SeriesNote::of(&snapshot.manifest).is_some_and(|note| !note.is_of_policy)
-}
-
 /// Finds the state that an address means. `paths` are as in [`select()`]. The selection names the first layer.
 #[env::boxed]
 pub async fn select_state(
@@ -50,17 +45,21 @@ pub async fn select_state(
         return Ok((selection, state));
     }
 
-    let named = PathRegion::of(if paths.is_empty() { address.path.as_slice() } else { paths }.to_vec());
+    let paths = if paths.is_empty() { address.path.as_slice() } else { paths };
+    let named = PathRegion::of(paths.to_vec());
     let mut folders = named.roots();
-    let (mut selection, mut state) =
-        select_folder(reader, scope, address, folders.next().unwrap_or(Path::new("/"))).await?;
+    let first = folders.next().unwrap_or(Path::new("/"));
+    let (mut selection, mut state) = select_folder(reader, scope, address, first, paths).await?;
     for folder in folders {
-        let (further, further_state) = select_folder(reader, scope, address, folder).await?;
+        let (further, further_state) = select_folder(reader, scope, address, folder, paths).await?;
         selection.cautions.extend(further.cautions);
         selection.is_outdated |= further.is_outdated;
         for layer in further_state.layers {
             match state.layers.iter_mut().find(|known| known.record.id == layer.record.id) {
-                Some(known) => known.region = Arc::new(known.region.union(&layer.region)),
+                Some(known) => {
+                    known.region = Arc::new(known.region.union(&layer.region));
+                    known.only_adds |= layer.only_adds;
+                }
                 None => state.layers.push(layer),
             }
         }
@@ -73,11 +72,27 @@ async fn select_folder(
     scope: &SelectionScope<'_>,
     address: &SnapshotAddress,
     folder: &Path,
+    paths: &[PathBuf],
 ) -> Result<(SelectedSnapshot, FolderState), SelectError> {
-    let mut selection = select(reader, scope, address, &[folder.into()]).await?;
+    let inside: Vec<PathBuf> = paths.iter().filter(|path| path.starts_with(folder)).cloned().collect();
+    let mut selection = select(reader, scope, address, &inside).await?;
     let selected = selection.snapshot.clone();
     let mut moment = scope.filter.moment();
-    let is_bare = address.path.is_none() && folder.parent().is_none() && moment != Moment::LastGood;
+    let mut is_bare = address.path.is_none() && folder.parent().is_none() && moment != Moment::LastGood;
+    // A backup by hand, or an import, stands alone until the machine makes another backup.
+    if is_bare
+        && scope.own_snapshots(reader).iter().any(|other| other.commit.series != selected.commit.series)
+        && let Ok(shown) = reader.show(&selected).await
+        && (shown.is_foreign() || SeriesNote::of(&shown.manifest).is_some_and(|note| !note.is_of_policy))
+    {
+        let newest = moment.newest_of_each_series(scope.own_snapshots(reader));
+        if (moment == Moment::Now || shown.is_foreign())
+            && newest.first().is_some_and(|newest| newest.commit.series == selected.commit.series)
+        {
+            return Ok((selection, FolderState::of_snapshot(selected)));
+        }
+        is_bare = false;
+    }
     if address.snapshot != SnapshotRef::Latest {
         let of_selected = Moment::of_snapshot(&moment.snapshots(scope.own_snapshots(reader)), &selected);
         moment = if of_selected == Moment::Now { moment } else { of_selected };
@@ -101,7 +116,7 @@ pub(super) struct FolderSearch<'a, 'scope> {
     pub selected: &'a SnapshotRecord,
     pub folder: &'a Path,
     pub moment: Moment,
-    /// Whether the user has named no path. Then a backup by hand stands alone, and `main` has no other series.
+    /// Whether the user has named no path. Then `main` has no other series than that of the selected snapshot.
     pub is_bare: bool,
 }
 
@@ -126,8 +141,7 @@ impl FolderSearch<'_, '_> {
             }
         }
         if layers.is_empty() {
-            let region = Arc::new(PathRegion::of([self.folder.into()]));
-            layers.push(StateLayer { record: self.selected.clone(), region, job: None });
+            layers.push(StateLayer::of_folder(self.selected.clone(), self.folder));
         }
         layers.sort_by_key(|layer| layer.record.id != self.selected.id);
 
@@ -172,13 +186,23 @@ impl FolderSearch<'_, '_> {
     ) -> Result<Vec<StateLayer>, RepoError> {
         let mut candidates = self.candidates(own);
         let selected = reader.show(self.selected).await?;
-        if candidates.is_empty() || self.is_bare && is_made_by_hand(&selected) {
-            return Ok(Vec::new());
-        }
-        let Some(folder) = self.stored_folder(reader, &selected).await? else { return Ok(Vec::new()) };
+        let folder = self.stored_folder(reader, self.selected, &selected).await?;
+        let Some(folder) = folder.filter(|_| !candidates.is_empty()) else { return Ok(Vec::new()) };
         let wanted = PathRegion::of([folder.clone()]);
         let absent_jobs = jobs_without_snapshot(reader, own, &candidates, &wanted).await;
         cautions.extend(absent_jobs.into_iter().map(SnapshotCaution::JobAbsent));
+
+        // A folder that was deleted has the state in which it was last seen, so later snapshots without it do not count.
+        let is_newer = |record: &SnapshotRecord| record.taken_at() > self.selected.taken_at();
+        for newest in
+            Moment::Now.newest_of_each_series(&candidates.clone()).into_iter().filter(|newest| is_newer(newest))
+        {
+            if let Ok(shown) = reader.show(newest).await
+                && let Ok(None) = self.stored_folder(reader, newest, &shown).await
+            {
+                candidates.retain(|record| record.commit.series != newest.commit.series || !is_newer(record));
+            }
+        }
 
         // Older snapshots can then only fill gaps. That is no reason to wait for a former storage, which may be gone.
         let covers_all = wanted.minus(&PathRegion::of(repo::sources(&selected))).is_empty();
@@ -193,30 +217,36 @@ impl FolderSearch<'_, '_> {
         let mut unreadable = found.unreadable.iter();
         let needed = unreadable.find(|(record, _)| !only_fills(record) || !is_same_job(record, self.selected));
         cautions.extend(needed.map(|(_, error)| SnapshotCaution::PartUnreadable(error.full_message())));
-        Ok(found.layers)
+        let is_outdated = |id| id != self.selected.id && !found.current_snapshots.contains(&id);
+        Ok(found
+            .layers
+            .iter()
+            .map(|layer| StateLayer { only_adds: is_outdated(layer.record.id), ..layer.clone() })
+            .collect())
     }
 
-    /// The folder as the selected snapshot spells it. A single file needs no search.
+    /// The folder as a snapshot spells it, unless that has no directory there.
     async fn stored_folder(
         &self,
         reader: &mut dyn SnapshotReader,
-        selected: &Snapshot,
+        record: &SnapshotRecord,
+        snapshot: &Snapshot,
     ) -> Result<Option<PathBuf>, RepoError> {
         if self.folder.parent().is_none() {
             return Ok(Some(self.folder.into()));
         }
-        let view = view_of(reader, self.selected).await?;
-        let folder = Box::pin(repo::stored_spelling(&view, selected, self.folder)).await?;
-        match view.require_entry(selected, &folder).await {
-            Ok(entry) if matches!(entry.what, EntryContent::Directory { .. }) => Ok(Some(folder)),
-            Err(error) if error.kind == RepoErrorKind::Retry => Err(error),
-            // The reader reports a path that is absent or damaged.
-            Ok(_) | Err(_) => Ok(None),
-        }
+        let view = view_of(reader, record).await?;
+        let folder = Box::pin(repo::stored_spelling(&view, snapshot, self.folder)).await?;
+        let entry = view.find_entry(snapshot, &folder).await?;
+        Ok(entry.is_some_and(|entry| matches!(entry.what, EntryContent::Directory { .. })).then_some(folder))
     }
 }
 
 impl StateLayer {
+    fn of_folder(record: SnapshotRecord, folder: &Path) -> Self {
+        Self { record, region: Arc::new(PathRegion::of([folder.into()])), job: None, only_adds: false }
+    }
+
     /// The paths that any of these layers supplies.
     pub fn supplied_by(layers: &[Self]) -> PathRegion {
         layers.iter().fold(PathRegion::default(), |all, layer| all.union(&layer.region))
@@ -226,13 +256,17 @@ impl StateLayer {
 impl FolderState {
     /// The state that is all of one snapshot.
     pub fn of_snapshot(record: SnapshotRecord) -> Self {
-        let region = Arc::new(PathRegion::of(["/".into()]));
-        Self { moment: Moment::At(record.taken_at()), layers: vec![StateLayer { record, region, job: None }] }
+        Self { moment: Moment::At(record.taken_at()), layers: vec![StateLayer::of_folder(record, Path::new("/"))] }
     }
 
     /// The snapshot of the first layer, by which results name the state.
     pub fn snapshot(&self) -> &SnapshotRecord {
         &self.layers[0].record
+    }
+
+    /// The snapshot that was taken last.
+    pub fn newest(&self) -> &SnapshotRecord {
+        self.layers.iter().map(|layer| &layer.record).max_by_key(|record| record.taken_at()).unwrap_or(self.snapshot())
     }
 
     /// Divides a restore into one for each layer.
@@ -243,7 +277,7 @@ impl FolderState {
         let start = whole.path.clone().unwrap_or_else(|| "/".into());
         let supplied = Arc::new(StateLayer::supplied_by(&self.layers));
         let mut requests = Vec::new();
-        for StateLayer { record, region, .. } in &self.layers {
+        for StateLayer { record, region, only_adds, .. } in &self.layers {
             let mut request = RestoreRequest { snapshot: record.clone(), ..whole.clone() };
             request.options.selection.supplied = supplied.clone();
             request.options.selection.region = Some(region.clone());
@@ -253,11 +287,7 @@ impl FolderState {
                 let above = PathRegion::of(["/".into()]).minus(&taken);
                 request.options.selection.region = Some(Arc::new(region.union(&above)));
             }
-            // The series' own backup could not read these paths, so the live files are their only newer version.
-            let mut newer = self.layers.iter().map(|layer| &layer.record).filter(|other| other.at > record.at);
-            if newer.any(|other| {
-                other.commit.series == record.commit.series || is_same_job(other, record) && other == self.snapshot()
-            }) {
+            if *only_adds {
                 request.options.overwrite = OverwritePolicy::Never;
                 request.options.is_followed_by_deletion = false;
             }

@@ -21,7 +21,7 @@ mod select;
 mod state;
 #[cfg(test)]
 mod tests;
-mod tree;
+pub(crate) mod tree;
 mod unlisted;
 
 pub use self::{
@@ -29,7 +29,7 @@ pub use self::{
     emptied::newest_with_files,
     examine::examined_snapshots,
     find::{SearchResults, UnsearchedPath, find, versions},
-    folder::{FolderState, is_made_by_hand, select_state},
+    folder::{FolderState, select_state},
     jobs::{job_of, jobs_instead_of, jobs_without_snapshot, listed_job_names, read_job_names},
     list::{ListedSnapshot, list},
     losses::loss_since_last_good,

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use control::snapshots::{
-    Moment, NoMatch, SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef, find_by_prefix, find_forgotten,
+    NoMatch, SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef, find_by_prefix, find_forgotten,
     in_time_order, is_same_job, latest_candidates,
 };
 use protocol::{
@@ -64,11 +64,8 @@ pub async fn select(
     paths.retain(|path| path.as_path() != Path::new("/"));
     let is_by_id = matches!(address.snapshot, SnapshotRef::IdPrefix(_));
     let is_bare = paths.is_empty() && !is_by_id;
-    let mut own = scope.own_snapshots(reader);
     // The whole machine has a state even at a moment at which `main` has no snapshot.
-    if address.path.is_some() || scope.filter.moment() == Moment::LastGood {
-        own = scope.filter.moment().snapshots(own);
-    }
+    let own = scope.filter.moment().snapshots(scope.own_snapshots(reader));
     let filter = if is_bare { scope.filter.for_bare_latest(&own) } else { scope.filter.clone() };
 
     let mut cautions = Vec::new();

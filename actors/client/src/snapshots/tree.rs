@@ -58,22 +58,21 @@ impl MachineTree {
 
     /// The view that reads both trees.
     pub async fn view_with(&self, other: &Self, catalog: &SnapshotCatalog) -> Result<Arc<SnapshotView>, RepoError> {
-        let [one, another] = [self, other].map(|tree| tree.state.snapshot());
-        if one.client != another.client {
-            return Err(RepoError::invalid(
-                "one of these snapshots was made under different keys, before this machine became a separate client: \
-                 compare two from before or two from after the separation",
-            ));
-        }
-        if one.repository != another.repository {
-            return Err(RepoError::invalid(
-                "these snapshots are in different storages: compare two from the same storage",
-            ));
-        }
-        // A snapshot's keys also read its client's earlier snapshots.
-        let [earlier, later] = if one.commit.lease > another.commit.lease { [other, self] } else { [self, other] };
+        let is_later = is_stored_later(self.state.snapshot(), other.state.snapshot())?;
+        let [earlier, later] = if is_later { [other, self] } else { [self, other] };
         let view = later.view(catalog).await?;
         view.trees.add_merged(&earlier.nodes);
         Ok(view)
     }
+}
+
+/// Whether `one` was stored after `other`, so that its keys read both. Fails if they cannot be compared.
+pub(crate) fn is_stored_later(one: &SnapshotRecord, other: &SnapshotRecord) -> Result<bool, RepoError> {
+    if (one.client, one.repository) != (other.client, other.repository) {
+        return Err(RepoError::invalid(
+            "these snapshots are in different storages, or one was made under different keys, before this machine \
+             became a separate client: compare two from the same side",
+        ));
+    }
+    Ok(one.commit.lease > other.commit.lease)
 }

@@ -333,14 +333,18 @@ pub trait Directory: Handle {
     }
 
     /// Creates a directory, with the mode [`UNFINISHED_DIRECTORY_MODE`] until its attributes are set. Like every call that
-    /// creates an entry, it fails with `AlreadyExists` if the name is taken.
-    fn create_dir(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>>;
+    /// creates an entry, it fails with `AlreadyExists` if the name is taken. By default, a directory is read-only.
+    fn create_dir(&self, _name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
     /// Creates the target of a restore. On a system where files inherit their rights, it keeps other users out.
     fn create_private_dir(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
         self.create_dir(name)
     }
     /// Makes a new file, of the mode [`UNFINISHED_FILE_MODE`] until it is finished.
-    fn create_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>>;
+    fn create_file(&self, _name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
     /// Opens and claims an existing file, in order to finish it. Fails if another process has claimed it. The caller
     /// must check what it has opened before it writes.
     fn reopen_file(&self, _name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
@@ -352,21 +356,33 @@ pub trait Directory: Handle {
     }
     /// Makes a named pipe, a socket or a device, usable by its owner only until its
     /// attributes are set.
-    fn create_node(&self, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<Box<dyn Handle>>;
+    fn create_node(&self, _name: Name<'_>, _kind: Kind, _rdev: u64) -> io::Result<Box<dyn Handle>> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
     /// Makes a symbolic link.
-    fn symlink(&self, name: Name<'_>, target: &OsStr) -> io::Result<Box<dyn Handle>>;
+    fn symlink(&self, _name: Name<'_>, _target: &OsStr) -> io::Result<Box<dyn Handle>> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
     /// Makes a link that was backed up on Windows. Other systems have only one type.
     fn link(&self, name: Name<'_>, target: &OsStr, _kind: LinkKind) -> io::Result<Box<dyn Handle>> {
         self.symlink(name, target)
     }
     /// Creates a hard link to `existing` in this directory.
-    fn hard_link(&self, name: Name<'_>, existing: &dyn Handle) -> io::Result<()>;
+    fn hard_link(&self, _name: Name<'_>, _existing: &dyn Handle) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
     /// Renames `from` to `to`, atomically replacing an existing file or link.
-    fn rename(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()>;
+    fn rename(&self, _from: Name<'_>, _to: Name<'_>) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
     /// Renames `from` to `to`. `AlreadyExists` if `to` exists.
-    fn rename_new(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()>;
+    fn rename_new(&self, _from: Name<'_>, _to: Name<'_>) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
     /// Removes a file, link or empty directory.
-    fn remove(&self, name: Name<'_>) -> io::Result<()>;
+    fn remove(&self, _name: Name<'_>) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
 }
 
 /// The mode of an unfinished file: 0600, marked with the sticky bit, which has no effect on files. A system without

@@ -15,7 +15,6 @@ pub(crate) mod sides;
 use protocol::{
     format::tree::{Directory, Entry, EntryContent},
     limits,
-    names::ObjectName,
     path::{Path, PathBuf},
 };
 
@@ -25,26 +24,11 @@ pub use self::{
     moves::{MoveEnd, MoveFinder, Moves},
 };
 use crate::{
-    context::RepoContext,
     error::RepoError,
-    index::IndexSegments,
     paths,
     sizes::{DirectorySize, DirectorySizer},
     view::{SnapshotView, snapshot::Snapshot},
 };
-
-/// The snapshots and path to compare.
-#[derive(Debug, Clone)]
-pub struct DiffRun {
-    /// The commit object of the first snapshot.
-    pub before: ObjectName,
-    /// The commit object of the second.
-    pub after: ObjectName,
-    /// The segments in which the chunks of both are.
-    pub segments: IndexSegments,
-    /// An absolute path in at least one of them.
-    pub path: PathBuf,
-}
 
 /// The kind of change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,19 +96,6 @@ impl DiffSummary {
             ChangeKind::Type => self.type_changed += 1,
         }
     }
-}
-
-/// Compares, and calls `visit` with each change until it returns false.
-#[env::boxed]
-pub async fn diff(
-    context: &RepoContext,
-    run: DiffRun,
-    visit: &mut (dyn FnMut(&PathChange<'_>) -> bool + Send),
-) -> Result<DiffSummary, RepoError> {
-    let view = SnapshotView::new(context.clone(), run.segments);
-    let before = view.open_snapshot(run.before).await?;
-    let after = view.open_snapshot(run.after).await?;
-    compare_snapshots(&view, &before, &after, &run.path, visit).await
 }
 
 /// Compares `path` in two snapshots that `view` reads, and calls `visit` with each change until it returns false.

@@ -10,7 +10,7 @@ use protocol::{
     codec::blob::Blob,
     format::{
         commit::CommitBody,
-        manifest::{BackupStats, Manifest},
+        manifest::{Manifest, PathProblem},
         tree::{Branch, Entry, EntryContent, NodeBuilder},
     },
     names::ObjectName,
@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The problems that an excerpt names. The rest are only counted.
-pub(crate) const PROBLEMS_NAMED_MAX: usize = 16;
+const PROBLEMS_NAMED_MAX: usize = 64;
 
 /// The snapshot and path to share.
 pub struct ExcerptRun {
@@ -56,10 +56,9 @@ pub async fn excerpt(context: &RepoContext, mut run: ExcerptRun) -> Result<Excer
     data_dirs::refuse_data_dirs(&view, &snapshot, &run.path, &run.data_dir).await?;
     let (root, nodes) = build_pruned_tree(keys, &[chain])?;
     let mut manifest = reduced_manifest(&snapshot, &run.path, root);
-    let problems = snapshot.manifest.problems.iter();
-    manifest.problems.extend(
-        problems.filter(|problem| Path::new(&problem.path).starts_with(&run.path)).take(PROBLEMS_NAMED_MAX).cloned(),
-    );
+    let is_shared =
+        |problem: &&PathProblem| !problem.is_about_attributes() && Path::new(&problem.path).starts_with(&run.path);
+    set_problems(&mut manifest, snapshot.manifest.problems.iter().filter(is_shared).cloned().collect());
     Ok(Excerpt {
         follows: run.follows_later_snapshots,
         ..assemble_excerpt(keys, &snapshot, &run.path, &manifest, nodes)
@@ -154,18 +153,22 @@ pub(crate) fn assemble_excerpt(
 
 /// A manifest reduced to the host, system, times, program, shared path and number of problems below that path.
 pub(crate) fn reduced_manifest(snapshot: &Snapshot, path: &Path, root: Entry) -> Manifest {
-    let Manifest { host, paths: sources, started, finished, program, problems, .. } = snapshot.manifest.clone();
-    let problems = problems.iter().filter(|problem| Path::new(&problem.path).starts_with(path)).count() as u64;
+    let Manifest { host, paths: sources, started, finished, program, .. } = snapshot.manifest.clone();
     let mut manifest = Manifest {
         host,
         paths: if path == Path::new("/") { sources } else { vec![paths::to_blob(path.as_os_str())] },
         started,
         finished,
         program,
-        stats: BackupStats { problems, ..BackupStats::default() },
         root,
         ..Manifest::default()
     };
     manifest.set_origin(snapshot.manifest.system(), Default::default());
     manifest
+}
+
+/// Gives the manifest of an excerpt its problems.
+pub(crate) fn set_problems(manifest: &mut Manifest, problems: Vec<PathProblem>) {
+    manifest.stats.problems = problems.len() as u64;
+    manifest.problems = problems.into_iter().take(PROBLEMS_NAMED_MAX).collect();
 }

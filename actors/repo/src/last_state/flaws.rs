@@ -17,13 +17,14 @@ use crate::{
 };
 
 impl SnapshotView {
-    /// The flaws at or below `start` that `is_wanted`. Those that the manifest only counts may be in any directory.
+    /// The flaws at or below `start` that `is_wanted`, which also learns whether one is a directory.
+    /// Those that the manifest only counts may be in any directory.
     #[env::boxed]
     pub async fn flaws(
         &self,
         snapshot: &Snapshot,
         start: &Path,
-        is_wanted: &(dyn Fn(&PathProblem) -> bool + Sync),
+        is_wanted: &(dyn Fn(&PathProblem, bool) -> bool + Sync),
     ) -> Result<FileProblems, RepoError> {
         let mut flaws = FileProblems::default();
         let mut lookup = PathLookup::new(self, snapshot);
@@ -34,7 +35,13 @@ impl SnapshotView {
             let path = Path::new(&problem.path);
             let is_reached =
                 spelling::starts_with(path, named_start, is_windows(start)) || named_start.starts_with(path);
-            if is_reached && is_wanted(problem) && (problem.is_torn() || is_lacking(&lookup.find(path).await?)) {
+            if !is_reached {
+                continue;
+            }
+            let state = lookup.find(path).await?;
+            let is_dir =
+                matches!(&state, PathState::Entry(entry) if matches!(entry.what, EntryContent::Directory { .. }));
+            if (problem.is_torn() || is_lacking(&state)) && is_wanted(problem, is_dir) {
                 flaws.add(path, &*problem.reason);
             }
         }

@@ -130,6 +130,10 @@ impl PartialDirectory {
             }
             takeover.supplied.push(path);
         }
+        // The snapshot also answers for the files that it could not read.
+        let unread = super::omitting_problems(lookup.snapshot).map(|problem| PathBuf::from(&problem.path));
+        let is_omitted = |path: &PathBuf| path.file_name().is_some_and(|name| self.omits(name.as_encoded_bytes()));
+        takeover.supplied.extend(unread.filter(|path| path.parent() == Some(&self.path) && is_omitted(path)));
         Ok(())
     }
 

@@ -55,10 +55,7 @@ pub(super) async fn granted_excerpt(
     sources.sort();
     sources.dedup();
     manifest.paths = sources;
-    manifest.problems = named_problems;
-    let is_granted = |path: &Path| user.granted_folders.iter().any(|folder| path.starts_with(folder));
-    let problems = snapshot.manifest.problems.iter().filter(|problem| is_granted(Path::new(&problem.path)));
-    manifest.stats.problems = problems.count() as u64;
+    excerpt::set_problems(&mut manifest, named_problems);
     // Only the job's tag is passed on. The others are the admin's, and may describe other users' files.
     let job = JobName::of_snapshot(&snapshot.commit.series, &snapshot.manifest.tags);
     manifest.tags.extend(job.and_then(|job| job.tag()));

@@ -68,7 +68,7 @@ impl LocalUser {
         let (root, nodes) = excerpt::build_pruned_tree(keys, &[chain])?;
         let mut manifest = excerpt::reduced_manifest(snapshot, &home, root);
         manifest.paths = sources;
-        manifest.problems = problems;
+        excerpt::set_problems(&mut manifest, problems);
         // The other tags are the admin's, and may describe other users' files.
         let job = protocol::job::JobName::of_snapshot(&snapshot.commit.series, &snapshot.manifest.tags);
         manifest.tags.extend(job.and_then(|job| job.tag()));
@@ -201,7 +201,7 @@ async fn visible_sources(
     Ok(visible)
 }
 
-/// The first problems of the backup whose names the user may know, because they are in a visible directory.
+/// The flaws of the backup whose names the user may know, because they are in a visible directory.
 async fn visible_problems(
     view: &SnapshotView,
     manifest: &Manifest,
@@ -210,9 +210,8 @@ async fn visible_problems(
     home_entry: &Entry,
 ) -> Result<Vec<PathProblem>, RepoError> {
     let mut visible = Vec::new();
-    let problems = manifest.problems.iter();
-    let in_home = problems.filter_map(|problem| Some((problem, Path::new(&problem.path).strip_prefix(home).ok()?)));
-    for (problem, below) in in_home.take(excerpt::PROBLEMS_NAMED_MAX) {
+    for problem in manifest.problems.iter().filter(|problem| !problem.is_about_attributes()) {
+        let Ok(below) = Path::new(&problem.path).strip_prefix(home) else { continue };
         let is_hidden =
             filter == OwnEntryFilter::Granted && below.iter().any(|name| name.as_encoded_bytes().starts_with(b"."));
         if !is_hidden && is_path_visible(view, filter, home_entry.clone(), below.parent().unwrap_or(below)).await? {

@@ -86,7 +86,7 @@ impl DeviceRestore {
             files: 1,
             bytes: len,
             older_entries: older,
-            flaws: view.flaws(&snapshot, path, &|_| true).await?,
+            flaws: view.flaws(&snapshot, path, &|_, _| true).await?,
             ..RestoreOutcome::default()
         };
         let image = SnapshotFileReader::new(view, ChunkCache::default(), content);

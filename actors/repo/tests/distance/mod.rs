@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use protocol::{format::tree::EntryContent, record::Chunker};
 use repo::{
-    CancellationToken, ChunkCache, DiffRun, DirectorySizer, ListRun, PrefetchingWalk, ReadData, SnapshotFileReader,
-    SnapshotView, SnapshotWalk, VerifyReport, VerifyRun, WalkEvent,
+    CancellationToken, ChunkCache, DirectorySizer, PrefetchingWalk, ReadData, SnapshotFileReader, SnapshotView,
+    SnapshotWalk, VerifyReport, VerifyRun, WalkEvent,
 };
 use testkit::TemporaryFiles;
 
@@ -90,17 +90,22 @@ async fn readers_of_trees_fetch_each_object_once_and_ahead_of_need() {
     let World { context, history, .. } = &aged.world;
     let newest = history[BACKUPS - 1].commit_facts.object;
 
-    let job = ListRun { snapshot: newest, segments: aged.world.segments(), path: HOME.into(), recursive: true };
-    repo::ls(context, job, &mut |_, _| true).await.unwrap();
+    let job = crate::support::reading::ListRun {
+        snapshot: newest,
+        segments: aged.world.segments(),
+        path: HOME.into(),
+        recursive: true,
+    };
+    crate::support::reading::ls(context, job, &mut |_, _| true).await.unwrap();
     aged.assert_cost(METADATA_OBJECTS, 12);
 
-    let job = DiffRun {
+    let job = crate::support::reading::DiffRun {
         before: history[0].commit_facts.object,
         after: newest,
         segments: aged.world.segments(),
         path: "/".into(),
     };
-    repo::diff(context, job, &mut |_| true).await.unwrap();
+    crate::support::reading::diff(context, job, &mut |_| true).await.unwrap();
     aged.assert_cost(METADATA_OBJECTS + 1, 12);
 
     let (view, home) = aged.home().await;

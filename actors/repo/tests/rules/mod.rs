@@ -32,14 +32,14 @@ async fn backup(world: &mut World, sources: &[&str], rules: BackupRules) -> Back
 
 /// The paths in the newest snapshot, below `/src`.
 async fn stored(world: &World) -> BTreeSet<String> {
-    let job = repo::ListRun {
+    let job = crate::support::reading::ListRun {
         snapshot: world.history.last().unwrap().commit_facts.object,
         segments: world.segments(),
         path: "/src".into(),
         recursive: true,
     };
     let mut paths = BTreeSet::new();
-    repo::ls(&world.context, job, &mut |path, _| {
+    crate::support::reading::ls(&world.context, job, &mut |path, _| {
         paths.insert(path.strip_prefix("/src").unwrap().to_str().unwrap().to_owned());
         true
     })

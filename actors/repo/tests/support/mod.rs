@@ -3,6 +3,7 @@
 
 pub mod data;
 pub mod files;
+pub mod reading;
 pub mod tap;
 pub mod windows;
 

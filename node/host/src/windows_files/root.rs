@@ -117,28 +117,4 @@ impl Directory for VirtualDirectory {
     fn create_file(&self, _: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
         refuse()
     }
-
-    fn create_node(&self, _: Name<'_>, _: Kind, _: u64) -> io::Result<Box<dyn Handle>> {
-        refuse()
-    }
-
-    fn symlink(&self, _: Name<'_>, _: &OsStr) -> io::Result<Box<dyn Handle>> {
-        refuse()
-    }
-
-    fn hard_link(&self, _: Name<'_>, _: &dyn Handle) -> io::Result<()> {
-        refuse()
-    }
-
-    fn rename(&self, _: Name<'_>, _: Name<'_>) -> io::Result<()> {
-        refuse()
-    }
-
-    fn rename_new(&self, _: Name<'_>, _: Name<'_>) -> io::Result<()> {
-        refuse()
-    }
-
-    fn remove(&self, _: Name<'_>) -> io::Result<()> {
-        refuse()
-    }
 }

@@ -111,6 +111,9 @@ pub fn flaw_sentences(flaws: &FileProblems, named_max: usize) -> Vec<String> {
     };
     let mut sentences: Vec<String> = flaws.listed.iter().take(named_max).map(describe).collect();
     let rest = flaws.count.saturating_sub(sentences.len() as u64);
+    // Two jobs may have failed to read the same file.
+    sentences.sort();
+    sentences.dedup();
     if rest > 0 {
         sentences.push(format!(
             "{} changed during the backup or could not be read, and may be missing or inconsistent.",

@@ -40,10 +40,11 @@ pub fn supplied_note(layer: &StateLayer) -> String {
         paths.push(human::counted(rest as u64, "more path"));
     }
     format!(
-        "Snapshot {} from {}, of {}, supplies {}.",
+        "Snapshot {} from {}, of {}, supplies {}.{}",
         layer.record.id.short(),
         human::time(layer.record.taken_at()),
         layer.job.as_ref().map_or_else(|| "another job".to_owned(), |job| format!("the job {job}")),
-        paths.join(", ")
+        paths.join(", "),
+        if layer.only_adds { " It is outdated, so it replaces and deletes nothing." } else { "" }
     )
 }

@@ -6,7 +6,6 @@ use actors_client::{RestoreRequest, SnapshotReader};
 use env::{Env, run_blocking};
 use node_host::text::{escape_controls, safe_path};
 use protocol::{
-    format::tree::Entry,
     path::{Path, PathBuf, from_host},
     replicated::SnapshotRecord,
 };
@@ -76,20 +75,8 @@ pub async fn original_directory<'a>(
     snapshot: &SnapshotRecord,
     path: &'a Path,
 ) -> &'a Path {
-    if is_file(reader, snapshot, path).await { path.parent().unwrap_or(path) } else { path }
-}
-
-/// Whether a snapshot has anything but a directory at this path.
-async fn is_file(reader: &mut dyn SnapshotReader, snapshot: &SnapshotRecord, path: &Path) -> bool {
-    // The listing of anything but a directory is the path itself.
-    let mut is_file = false;
-    let mut visit = |listed: &Path, _: &Entry| {
-        is_file = listed == path;
-        false
-    };
     // The restore reports a path that cannot be read.
-    let _ = reader.ls(snapshot, path.to_path_buf(), false, &mut visit).await;
-    is_file
+    if let Ok(Some(_)) = reader.file_at(snapshot, path).await { path.parent().unwrap_or(path) } else { path }
 }
 
 /// The warning for the text of [`actors_client::SpaceCheck::shortage`].

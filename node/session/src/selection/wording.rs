@@ -148,10 +148,7 @@ impl CautionWording {
             ),
             SnapshotCaution::JobAbsent(job) => warning(
                 "job_absent",
-                format!(
-                    "The job {job} has no snapshot from that moment or before, so the files that only it backs up are \
-                     missing."
-                ),
+                format!("The job {job} has no snapshot for that time, so any files that only it backs up are missing."),
             ),
             SnapshotCaution::PartUnreadable(reason) => warning(
                 "other_job_unreadable",

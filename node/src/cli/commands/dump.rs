@@ -114,7 +114,7 @@ async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -
     if is_shown {
         check_for_terminal(path, &entry, format)?;
     }
-    let flaws = view.flaws(snapshot, path, &|_| true).await?;
+    let flaws = view.flaws(snapshot, path, &|_, _| true).await?;
     let mut export = SnapshotExport::of_entry(view, snapshot, path, entry, format)?;
     for layer in &tree.state.layers[1..] {
         output.status(&layers::supplied_note(layer));

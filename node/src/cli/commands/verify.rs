@@ -30,8 +30,6 @@ use serde::Serialize;
 
 /// The number of damaged objects that are printed as text.
 const DAMAGES_PRINTED_MAX: usize = 20;
-/// The number of sampled packs that are printed as text.
-const PACKS_PRINTED_MAX: usize = 20;
 /// The data that is read from a bucket by default. It takes seconds, and costs a few cents at most.
 const SAMPLE_BYTES: u64 = 256_000_000;
 
@@ -206,9 +204,6 @@ async fn verify(
         tracing::warn!(%failure, "the passed check could not be reported to the orchestrators");
     }
     output.result(report, || summary_text(&findings, !args.no_read_data, seconds));
-    if args.sample.is_some() {
-        note_sample(&findings, output);
-    }
     if let Some(unopened) = unopened {
         output.note(&unopened);
     }
@@ -261,16 +256,6 @@ async fn run_verification(
 fn unopened_text(count: u64) -> Option<String> {
     (count > 0)
         .then(|| format!("Not checked: {} that these keys cannot open.", human::counted(count, "newer snapshot")))
-}
-
-fn note_sample(findings: &VerifyReport, output: CommandOutput) {
-    for pack in findings.packs_read_named.iter().take(PACKS_PRINTED_MAX) {
-        output.note(&format!("read {pack}"));
-    }
-    let more = findings.packs_read.saturating_sub(PACKS_PRINTED_MAX as u64);
-    if more > 0 {
-        output.note(&format!("and {}; --json lists up to 1,000", human::counted(more, "more pack")));
-    }
 }
 
 fn note_damaged_objects(findings: &VerifyReport, output: CommandOutput) {

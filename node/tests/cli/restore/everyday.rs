@@ -37,14 +37,14 @@ fn back_up_both(fleet: &Fleet) {
 
 fn bare_diff_shows_a_move_and_the_deletion_in_it(fleet: &Fleet) {
     let text = |args: &[&str]| run(&mut fleet.client_command("a", args)).stdout.replace(&fleet.file("source/"), "");
-    let changes = text(&["diff"]);
+    let changes = text(&["diff", "--job", "main"]);
     assert!(changes.starts_with("R old/ -> new/\n- old/f3 "), "{changes}");
     assert!(changes.contains("0 added, 1 removed, 1 moved"), "{changes}");
-    assert!(run(&mut fleet.client_command("a", &["diff"])).stderr.contains("--job NAME"));
+    assert!(["R old/ -> new/", "photos/dog"].iter().all(|line| text(&["diff"]).contains(line)));
     assert!(text(&["diff", "--job", "photos"]).contains("photos/dog"));
     assert!(!text(&["snapshot", "show", "latest"]).contains("EXCLUDES"));
 
-    let json = fleet.client("a", &["diff"]);
+    let json = fleet.client("a", &["diff", "--job", "main"]);
     assert!(json.well()["added"] == 4 && json.well()["removed"] == 5, "{json:?}");
     let lines: Vec<Value> = json.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let entry = |name: &str| lines.iter().find(|line| line["path"] == fleet.file(name)).unwrap();

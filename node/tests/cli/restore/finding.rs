@@ -91,7 +91,7 @@ fn snapshots_are_chosen_by_position_time_tag_and_source(fleet: &Fleet, all: &[St
     };
     assert_eq!(planned(&[&other]).well()["snapshot"], all[2]);
     assert_eq!(planned(&[&source, &old]).well()["snapshot"], all[0]);
-    planned(&[&other, &fleet.file("source/never")]).fails(1, "not_found", &["never", "once for each path"]);
+    planned(&[&other, &fleet.file("source/never")]).fails(1, "not_found", &["never"]);
     assert!(fleet.client("a", &["ls", "latest", &other]).stdout.contains("other/notes.txt"));
     let changes = fleet.client("a", &["snapshot", "diff", "latest~1", "latest", &source]).well();
     assert_eq!((&changes["added"], &changes["modified"]), (&json!(0), &json!(1)));

@@ -11,7 +11,6 @@ use crate::{
     },
     support::{
         fleet::{Done, Fleet, put, run},
-        host::split_line,
         trees::restored_path,
     },
     web::fleet_page::Web,
@@ -71,29 +70,24 @@ fn snapshots_are_chosen_and_listed_by_job(fleet: &Fleet, [main, old, usb, wiki, 
     let chosen = |done: Done| (done.well()["snapshot"].clone(), done.well()["cautions"].clone());
     let planned =
         |more: &[&str]| chosen(fleet.client("a", &[&["restore", "latest", &out, "--dry-run"], more].concat()));
-    let (snapshot, cautions) = planned(&[]);
-    assert_eq!((snapshot, values(&cautions, "kind")), (json!(main), json!(["part_in_other_job"])));
+    assert_eq!(planned(&[]), (json!(main), json!([])));
     assert_eq!(planned(&["--path", &fleet.file("source/note")]), (json!(main), json!([])));
 
     // `main` has only a part of this folder. The removed job `old` has newer letters, too.
     let folder = format!("latest:{}", fleet.file(""));
-    let partly = fleet.client("a", &["restore", &folder, &fleet.file("parts")]);
-    assert_eq!((partly.code, &partly.json()["snapshot"]), (3, &json!(main)), "{partly:?}");
-    let cautions = partly.json()["cautions"].clone();
-    assert_eq!(values(&cautions, "kind"), json!(["part_in_other_job", "part_in_other_job"]));
-    for (position, (id, name)) in [(usb, "usb"), (old, "attic")].into_iter().enumerate() {
-        let message = cautions[position]["message"].as_str().unwrap();
-        assert!(message.contains(&id[..8]), "{message}");
-        let unquoted = message.split('`').nth(1).unwrap().replace('\'', "");
-        let advised = split_line(&unquoted);
-        let arguments: Vec<&str> = advised
-            .into_iter()
-            .skip_while(|word| *word != "restore")
-            .take_while(|word| *word != "--data-dir")
-            .collect();
-        fleet.client("a", &arguments).well();
-        assert_eq!(fs::read_to_string(fleet.path("parts").join(name).join("file")).unwrap(), name);
+    let restore = ["restore", &folder, &fleet.file("parts"), "--overwrite", "if-changed", "--delete", "--yes"];
+    let layers = fleet.client("a", &restore).well()["layers"].to_string();
+    assert!(layers.contains(usb) && layers.contains(old), "{layers}");
+    let read = |name: &str| fs::read_to_string(fleet.path("parts").join(name)).ok();
+    assert_eq!(["usb/file", "attic/file"].map(read), [Some("usb".into()), Some("attic".into())]);
+
+    // No job backs up the later work in the folder of a removed job, so a restore neither reverts nor deletes it.
+    for name in ["usb/file", "usb/new", "attic/file", "attic/new"] {
+        put(&fleet.path("parts").join(name), "later");
     }
+    fleet.client("a", &restore).well();
+    assert_eq!(["usb/file", "usb/new"].map(read), [Some("usb".into()), None]);
+    assert_eq!(["attic/file", "attic/new"].map(read), [Some("later".into()), Some("later".into())]);
     fleet.client("a", &["restore", &folder, &out, "--job", "main", "--dry-run"]).well();
 
     assert_eq!(chosen(by_kit(fleet, &["restore", "latest", &out, "--job", "wiki"])), (json!(wiki), json!([])));

@@ -10,10 +10,9 @@ use crate::{
     support::{
         agent::eventually,
         fleet::{Fleet, nuthatch, put, run},
-        host::{isolated, split_line},
+        host::isolated,
         trees::{assert_same_content, copy_tree, files_below, noise, put_noise, restored_path},
     },
-    web::fleet_page::Web,
 };
 
 fn kinds(done: &Value) -> Vec<&str> {
@@ -42,10 +41,9 @@ fn last_good_state_has_the_files_of_every_job() {
     for name in (0..40).flat_map(|number| ["documents", "shop"].map(|folder| format!("source/{folder}/{number}.txt"))) {
         put(&fleet.path(&name), &data_encoding::BASE32.encode(&noise(&name, 6000)));
     }
-    let mut good = String::new();
     for day in ["1", "2", "3"] {
         put(&fleet.path("source/shop/today"), day);
-        good = back_up(&fleet, "main");
+        back_up(&fleet, "main");
         back_up(&fleet, "shop");
     }
     copy_tree(&fleet.path("source"), &fleet.path("good"));
@@ -63,9 +61,7 @@ fn last_good_state_has_the_files_of_every_job() {
         assert_same_content(&fleet.path("good"), &restored_path(&fleet.path("source"), &fleet.path(copy)));
     };
 
-    let by_id = restore(&[&good, &fleet.file("one")]).well();
-    assert_eq!(kinds(&by_id), ["part_in_other_job"]);
-    follow(&fleet, by_id["cautions"][0]["message"].as_str().unwrap(), "all");
+    restore(&["latest", &fleet.file("all"), "--at", "last-good"]).well();
     assert_good("all");
 
     // The attacker has kept the size and the time of a file.
@@ -154,35 +150,27 @@ fn restore_says_what_its_moment_lacks() {
 
 #[test]
 #[ignore = "variation"]
-fn newer_job_inside_a_folder_is_downloaded_once_and_spared_by_delete() {
+fn each_job_decides_on_the_deletions_in_its_part_of_a_folder() {
     let fleet = machine_with_shop();
     fleet.set("cluster", &["--job", "hourly", &format!("sources={}", fleet.file("source/work"))]);
     for name in ["source/work/note", "source/shop/orders", "source/letter"] {
         put(&fleet.path(name), "old");
     }
     back_up(&fleet, "shop");
-    let main = back_up(&fleet, "main");
+    back_up(&fleet, "main");
     put(&fleet.path("source/work/added"), "new");
     back_up(&fleet, "hourly");
 
-    let mut command = nuthatch();
-    command.args(["web", "--json", "--home", &fleet.file("none"), "--data-dir", &fleet.file("a")]);
-    let web = Web::start_my_backups(command);
     let source = fleet.file("source");
-    web.get(&format!("/restore?snapshot={main}&path={source}")).is(200, &["The job shop has its own of"]);
-    let archive = web.get(&format!("/restore/download/tar?snapshot={main}&path={source}&pick=work"));
-    assert_eq!(["work/\0", "work/added\0"].map(|name| archive.body.matches(name).count()), [1, 1]);
-
     for name in ["source/extra", "source/work/extra"] {
         put(&fleet.path(name), "later");
     }
     let address = format!("latest:{source}");
-    let done = fleet.client("a", &["restore", &address, &source, "--overwrite", "always", "--delete", "--yes"]);
-    assert_eq!((done.code, kinds(&done.json())), (3, vec!["part_in_other_job"; 2]));
+    let restore = ["restore", &address, &source, "--overwrite", "always", "--delete", "--yes"];
+    fleet.client("a", &restore).well();
     let exists = |name: &str| fleet.path("source").join(name).exists();
-    assert_eq!(["extra", "work/extra", "work/added", "shop/orders"].map(exists), [false, true, true, true]);
+    assert_eq!(["extra", "work/extra", "work/added", "shop/orders"].map(exists), [false, false, true, true]);
 
-    // The advice for a job with another's files inside it repairs that job's part, and spares those files.
     fleet.set("cluster", &["--job", "hourly", "exclude+=*.psd"]);
     put(&fleet.path("source/work/poster.psd"), "old");
     back_up(&fleet, "main");
@@ -190,9 +178,27 @@ fn newer_job_inside_a_folder_is_downloaded_once_and_spared_by_delete() {
     for name in ["source/work/note", "source/work/junk", "source/work/poster.psd"] {
         put(&fleet.path(name), "changed");
     }
-    let done = fleet.client("a", &["restore", &address, &source, "--overwrite", "always", "--delete", "--yes"]).json();
-    let advice = done["cautions"][0]["message"].as_str().unwrap().split('`').nth(1).unwrap().replace('\'', "");
-    assert_eq!(run(nuthatch().args(&split_line(&advice)[1..]).arg("--yes")).code, 3, "{advice}");
+    fleet.client("a", &restore).well();
     let read = |name: &str| fs::read_to_string(fleet.path("source/work").join(name)).ok();
     assert_eq!(["note", "junk", "poster.psd"].map(read), [Some("old".into()), None, Some("old".into())]);
+
+    // After a backup by hand, the other folders are still repaired.
+    fleet.client("a", &["backup", &fleet.file("source/work")]).well();
+    put(&fleet.path("source/letter"), "bad");
+    fleet.client("a", &[&restore[..5], &["--path", "work", "--path", "letter"]].concat()).well();
+    assert_eq!(fs::read_to_string(fleet.path("source/letter")).unwrap(), "old");
+
+    // It is all of `latest` only until the next backup.
+    let files = |to: &str| fleet.client("a", &["restore", "latest", &fleet.file(to)]).well()["files"].clone();
+    assert_eq!(files("alone"), 3);
+    back_up(&fleet, "hourly");
+    assert_eq!(files("together"), 5);
+
+    // A deleted folder also has the files that the job which last saw it excludes.
+    back_up(&fleet, "main");
+    back_up(&fleet, "hourly");
+    fs::remove_dir_all(fleet.path("source/work")).unwrap();
+    back_up(&fleet, "main");
+    fleet.client("a", &["restore", &format!("{address}/work"), &fleet.file("source/work"), "--at", "now"]).well();
+    assert_eq!(["note", "poster.psd"].map(read), [Some("old".into()), Some("old".into())]);
 }

@@ -132,3 +132,43 @@ fn order_adds_the_other_job(fleet: &Fleet, main: &str) {
     let done = order().well();
     assert_whole(&base.join(done["restore"]["directory"].as_str().unwrap()).join("work"));
 }
+
+#[test]
+#[ignore = "variation"]
+fn a_file_that_no_backup_could_read_makes_a_restore_incomplete() {
+    use std::os::unix::fs::PermissionsExt as _;
+    if rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: root can read every file");
+    }
+    let fleet = Fleet::ready().with_source(&["schedule=manual"]);
+    fleet.set("cluster", &["--job", "hourly", &format!("sources={}", fleet.file("source/work")), "exclude+=*.psd"]);
+    fleet.enroll("a", &fleet.token(&[])).well();
+    for name in ["work/note", "work/locked.psd", "secret/diary.txt", "letter.txt"] {
+        put(&fleet.path("source").join(name), "text");
+    }
+    let set_mode = |name: &str, mode| fs::set_permissions(fleet.path(name), fs::Permissions::from_mode(mode)).unwrap();
+    set_mode("source/work/locked.psd", 0);
+    set_mode("source/secret", 0);
+    assert_eq!(fleet.client("a", &["backup", "--job", "main"]).code, 3);
+    set_mode("source/secret", 0o700);
+    fleet.client("a", &["backup", "--job", "hourly"]).well();
+
+    for (folder, options, lacking) in [
+        ("source", &[][..], 2),
+        ("source/work", &[], 1),
+        ("source", &["--include", "*.txt"], 1),
+        ("source", &["--exclude", "secret/", "--exclude", "*.psd"], 0),
+        ("source/work/note", &[], 0),
+    ] {
+        let restore = ["restore", &format!("latest:{}", fleet.file(folder)), &fleet.file("out"), "--dry-run"];
+        let done = fleet.client("a", &[&restore, options].concat());
+        let found = (done.code, &done.json()["never_saved"], &done.json()["complete"]);
+        assert_eq!(
+            found,
+            (3 * lacking.min(1), &json!(lacking), &json!(lacking == 0)),
+            "{folder} {options:?}: {done:?}"
+        );
+    }
+    let dump = ["dump", &format!("latest:{}", fleet.file("source/work")), "--target", &fleet.file("work.tar")];
+    assert_eq!(fleet.client("a", &dump).code, 3);
+}

@@ -139,8 +139,7 @@ fn the_page_names_what_it_lacks_and_its_advice_works() {
     fleet.client("c", &["backup", "--job", "main"]).well();
     let found = get(&unlock(&service, &session), search).is(200, &["draft.txt", "song.txt", "cat.txt"]);
     assert!(!found.body.contains("has no snapshot") && !found.body.contains("could not be read"), "{found:?}");
-    get(&unlock(&service, &session), &format!("/restore?path={source}"))
-        .is(200, &["cat.txt", "Job main", "Job hourly"]);
+    get(&unlock(&service, &session), &format!("/restore?path={source}")).is(200, &["cat.txt", "newest"]);
 }
 
 #[test]

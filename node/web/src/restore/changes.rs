@@ -190,10 +190,6 @@ async fn snapshots_to_compare(
     } else {
         state.snapshot(&EntryAddress { snapshot: since.into(), ..EntryAddress::default() }).await?
     };
-    if !is_comparable(&other, &chosen) {
-        return Err(PageError::invalid("these backups are in different storages, or were made under different keys")
-            .hint("Go back, and choose another pair."));
-    }
     Ok(if other.record.taken_at() <= chosen.record.taken_at() { (other, chosen) } else { (chosen, other) })
 }
 

@@ -64,6 +64,7 @@ struct DryRunChanges {
     /// The sum of the hashes of all replaced paths. A dry run reports them in no fixed order.
     replaced_hash_sum: u128,
     created: u64,
+    kept: u64,
     adjusted: u64,
     /// The first of the paths whose attributes are reset.
     adjusted_paths: Vec<String>,
@@ -90,7 +91,7 @@ impl DryRunChanges {
                     self.adjusted_paths.push(safe_path(path));
                 }
             }
-            _ => {}
+            RestoreAction::Kept => self.kept += 1,
         }
     }
 
@@ -121,6 +122,12 @@ impl DryRunChanges {
         if self.adjusted > 0 {
             let items = human::counted(self.adjusted, "item");
             sentences.push(format!("The times, permissions or owner of {items} will be reset."));
+        }
+        if self.kept > 0 {
+            sentences.push(format!(
+                "{} will be kept, because only an outdated backup has them.",
+                human::counted(self.kept, "item")
+            ));
         }
         if self.replaced == 0 && sentences.is_empty() && self.warnings.is_empty() && !self.has_withheld {
             sentences.push("The original is identical to this version.".to_owned());

@@ -60,7 +60,10 @@ pub(super) async fn show(
     let results = snapshots::versions(&state.catalog, &path, &never_cancelled).await?;
     let address = if address.snapshot.is_empty() {
         match newest_source(&results) {
-            Some(id) => EntryAddress::new(&state.last_moment_with(id, &path).await, &path),
+            Some(id) => EntryAddress::new(
+                &super::item::last_moment_with(state.current_machine().await.as_deref(), id, &path),
+                &path,
+            ),
             None => return Err(PageError::not_found(format!("{} is not in any backup", safe_path(&path)))),
         }
     } else {

@@ -169,15 +169,21 @@ async fn show_folder(
             frame.notices.extend(display::caution_notices(&tree.cautions, None));
         }
         let view = tree.view(&state.catalog).await?;
-        let EntryContent::Directory { content } = view.require_entry(&tree.snapshot, &path).await?.what else {
+        let entry = view.require_entry(&tree.snapshot, &path).await.map_err(|error| match error.kind {
+            RepoErrorKind::NotFound => {
+                RepoError::new(error.kind, "it did not exist at that time, or was not backed up")
+            }
+            _ => error,
+        })?;
+        let EntryContent::Directory { content } = entry.what else {
             return Ok(None);
         };
-        frame.notices.extend(display::flaw_notice(&view.flaws(&tree.snapshot, &path, &|_| true).await?));
+        frame.notices.extend(display::flaw_notice(&view.flaws(&tree.snapshot, &path, &|_, _| true).await?));
         commands = folder_commands(&page, tree, &path, address.by_size);
         Ok::<_, RepoError>(Some(if address.by_size {
-            list_by_size(state, &view, content, &id, &path).await?
+            list_by_size(state, &view, content, (&id, tree), &path).await?
         } else {
-            list_by_name(state, &view, content, &id, &sources, &path, &address).await?
+            list_by_name(state, &view, content, (&id, tree), &path, &address).await?
         }))
     };
     let contents = match listed_folder.await {
@@ -229,8 +235,7 @@ async fn list_by_name(
     state: &RestorePagesState,
     view: &SnapshotView,
     directory: Directory,
-    snapshot: &SnapshotId,
-    sources: &[&Path],
+    (snapshot, tree): (&SnapshotId, &MachineTree),
     path: &Path,
     address: &EntryAddress,
 ) -> Result<FolderContents, RepoError> {
@@ -242,6 +247,7 @@ async fn list_by_name(
     let next = first_of_next_page.map(|entry| query(address::encode(&entry.name.0), address.hidden));
     let is_paged = next.is_some() || !from.is_empty();
 
+    let sources = display::sources_of(&tree.snapshot);
     let leads_to_source =
         |entry: &Entry| sources.iter().any(|source| source.starts_with(path.join(stored_path(&entry.name.0))));
     let is_hidden = |entry: &Entry| state.is_own_files && entry.name.0.starts_with(b".") && !leads_to_source(entry);
@@ -249,7 +255,7 @@ async fn list_by_name(
     listed.entries.retain(|entry| address.hidden || !is_hidden(entry));
 
     let sizes = sizes::measure_briefly(state, view, &listed.entries).await;
-    let rows = listed.entries.iter().zip(sizes).map(|(entry, size)| sized_row(snapshot, path, entry, size));
+    let rows = listed.entries.iter().zip(sizes).map(|(entry, size)| sized_row(snapshot, tree, path, entry, size));
     let mut rows: Vec<EntryRow> = rows.collect();
     if address.hidden {
         for row in rows.iter_mut().filter(|row| row.is_folder) {
@@ -276,12 +282,12 @@ async fn list_by_size(
     state: &RestorePagesState,
     view: &SnapshotView,
     directory: Directory,
-    snapshot: &SnapshotId,
+    (snapshot, tree): (&SnapshotId, &MachineTree),
     path: &Path,
 ) -> Result<FolderContents, RepoError> {
     let listed = sizes::largest_entries(state, view, directory, ROWS_MAX).await?;
     let mut rows: Vec<EntryRow> =
-        listed.entries.iter().map(|(entry, size)| sized_row(snapshot, path, entry, *size)).collect();
+        listed.entries.iter().map(|(entry, size)| sized_row(snapshot, tree, path, entry, *size)).collect();
     for row in rows.iter_mut().filter(|row| row.is_folder) {
         row.href.push_str("&by_size=true");
     }
@@ -289,8 +295,18 @@ async fn list_by_size(
     Ok(FolderContents { rows, omitted: listed.omitted, damage, ..FolderContents::default() })
 }
 
-fn sized_row(snapshot: &SnapshotId, folder: &Path, entry: &Entry, size: Option<DirectorySize>) -> EntryRow {
-    let row = EntryRow::new(snapshot, &folder.join(stored_path(&entry.name.0)), entry);
+fn sized_row(
+    moment: &SnapshotId,
+    tree: &MachineTree,
+    folder: &Path,
+    entry: &Entry,
+    size: Option<DirectorySize>,
+) -> EntryRow {
+    let path = folder.join(stored_path(&entry.name.0));
+    // The last good state can have later snapshots than the one that names it, whose own version a link would mean.
+    let mut later = tree.state.layers.iter().filter(|layer| layer.record.taken_at() > tree.state.snapshot().taken_at());
+    let supplier = later.find(|layer| !display::is_folder(entry) && layer.region.contains(&path));
+    let row = EntryRow::new(supplier.map_or(moment, |layer| &layer.record.id), &path, entry);
     match size {
         Some(size) => EntryRow { size: human::bytes(size.bytes), ..row },
         None => row,

@@ -55,7 +55,7 @@ impl SnapshotItem {
 
     /// The files of the entry, or of its ticked part, that are torn or could never be read.
     pub(super) async fn flaws(&self) -> Result<FileProblems, RepoError> {
-        let is_picked = |flaw: &PathProblem| {
+        let is_picked = |flaw: &PathProblem, _| {
             self.picked.is_empty() || self.picked.iter().any(|(path, _)| Path::new(&flaw.path).starts_with(path))
         };
         self.view.flaws(&self.tree.snapshot, &self.path, &is_picked).await
@@ -82,6 +82,10 @@ impl RestorePagesState {
             Ok(entry) if !display::is_folder(&entry) && entry.kept_from().is_none() => {
                 Arc::new(MachineTree::of_snapshot(listed.record.clone(), listed.contents?))
             }
+            // A merged tree is held in memory, and must not outlast the right to read its files.
+            Err(error) if !matches!(error.kind, RepoErrorKind::NotFound | RepoErrorKind::Corrupt) => {
+                return Err(error.into());
+            }
             _ => self.catalog.machine_after(&listed).await?,
         };
         let view = tree.view(&self.catalog).await?;
@@ -96,8 +100,7 @@ impl RestorePagesState {
         let wanted: Vec<&Path> =
             if picked.is_empty() { vec![&path] } else { picked.iter().map(|(path, _)| &**path).collect() };
         let state = self.layers_with(&tree.state, &wanted).await;
-        let newest = state.layers.iter().map(|layer| &layer.record).max_by_key(|record| record.taken_at());
-        let snapshot = newest.unwrap_or(&listed.record).clone();
+        let snapshot = state.newest().clone();
         Ok(SnapshotItem { moment: listed.record.id, snapshot, tree, state, path, entry, view, picked })
     }
 
@@ -108,15 +111,11 @@ impl RestorePagesState {
         Ok(frame)
     }
 
-    /// The newest moment if the file or folder that `source` has at `path` is still a part of it, and else that of
-    /// `source`. From there, the user does not reach older files of other folders by going up.
-    pub(super) async fn last_moment_with(&self, source: SnapshotId, path: &Path) -> SnapshotId {
+    /// The machine at its newest moment, unless that cannot be read or comes after an alarm.
+    pub(super) async fn current_machine(&self) -> Option<Arc<MachineTree>> {
         let listing = self.catalog.snapshots();
-        let Some(newest) = listing.iter().rfind(|listed| listed.can_be_latest()) else { return source };
-        let Ok(tree) = self.catalog.machine_after(newest).await else { return source };
-        let layers = &tree.state.layers;
-        let is_current = layers.iter().any(|layer| layer.record.id == source && layer.region.overlaps(path));
-        if is_current && !layers.iter().any(|layer| layer.record.is_after_loss()) { newest.record.id } else { source }
+        let tree = self.catalog.machine_after(listing.iter().rfind(|listed| listed.can_be_latest())?).await.ok()?;
+        (!tree.state.layers.iter().any(|layer| layer.record.is_after_loss())).then_some(tree)
     }
 
     /// Narrows a state to the layers that supply any of these paths.
@@ -143,4 +142,13 @@ impl RestorePagesState {
         let snapshot = listed.contents.as_ref().map_err(Clone::clone)?;
         self.catalog.view(&listed.record).await?.require_entry(snapshot, path).await
     }
+}
+
+/// The current moment if what `source` has at `path` is still a part of it, and else that of `source`. From there, the
+/// user does not reach older files of other folders by going up.
+pub(super) fn last_moment_with(current: Option<&MachineTree>, source: SnapshotId, path: &Path) -> SnapshotId {
+    let has_it = |tree: &&MachineTree| {
+        tree.state.layers.iter().any(|layer| layer.record.id == source && layer.region.overlaps(path))
+    };
+    current.filter(has_it).map_or(source, |tree| tree.state.newest().id)
 }

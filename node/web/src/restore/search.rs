@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, convert::Infallible, future::ready, io, time::D
 
 use actors_client::{
     snapshots,
-    snapshots::{ListedSnapshot, SearchResults},
+    snapshots::{ListedSnapshot, MachineTree, SearchResults},
 };
 use askama::Template;
 use axum::{
@@ -200,13 +200,11 @@ async fn search(
     };
     // The paths of another machine say nothing about this one's.
     let missing = if is_of_this_machine { missing_paths(&state, &results).await } else { BTreeSet::new() };
-    let mut matches = Vec::new();
-    for path in &results.paths {
-        matches.extend(match_row(&state, &results, path, missing.contains(&path.path)).await);
-    }
+    let current = state.current_machine().await;
+    let row = |path: &FoundPath| match_row(current.as_deref(), &results, path, missing.contains(&path.path));
     render_html(&SearchResultsView {
         base,
-        results: matches,
+        results: results.paths.iter().filter_map(row).collect(),
         heading: format!("{count} in {}", human::counted(results.listing.len() as u64, "backup")),
         is_truncated: results.is_truncated,
         unreadable: unreadable_warning(&results),
@@ -272,8 +270,8 @@ async fn missing_paths(state: &RestorePagesState, results: &SearchResults) -> BT
 
 /// The result row for a path, which shows its newest version. `is_missing` says that the path does not exist on this
 /// machine now, and adds the link that restores it in place.
-async fn match_row(
-    state: &RestorePagesState,
+fn match_row(
+    current: Option<&MachineTree>,
     results: &SearchResults,
     path: &FoundPath,
     is_missing: bool,
@@ -282,7 +280,7 @@ async fn match_row(
     let last_index = newest.snapshots.iter().next_back()?;
     let series = results.listing.get(last_index)?.record.commit.series;
     let supersedes = |listed: &ListedSnapshot| listed.can_be_latest() && listed.record.commit.series == series;
-    let source = state.last_moment_with(results.snapshot_to_restore(newest)?.record.id, &path.path).await;
+    let source = super::item::last_moment_with(current, results.snapshot_to_restore(newest)?.record.id, &path.path);
     Some(SearchMatchRow {
         row: EntryRow::new(&source, &path.path, &newest.entry),
         put_back: is_missing.then(|| EntryAddress { in_place: true, ..EntryAddress::new(&source, &path.path) }.query()),

@@ -82,6 +82,7 @@ pub(super) fn with_records(
     snapshots: &[Snapshot],
 ) -> Vec<StateLayer> {
     let with_record = |layer: SnapshotLayer| StateLayer {
+        only_adds: false,
         record: records[layer.snapshot_position].clone(),
         region: Arc::new(layer.region),
         job: job_of(&snapshots[layer.snapshot_position]),

@@ -35,6 +35,8 @@ pub struct StateLayer {
     pub region: Arc<PathRegion>,
     /// The snapshot's job, if its manifest names it.
     pub job: Option<JobName>,
+    /// Whether no job still backs up its paths. The live files then have no newer backup, so a restore keeps them.
+    pub only_adds: bool,
 }
 
 /// The question of what was there.

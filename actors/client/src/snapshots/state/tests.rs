@@ -59,7 +59,7 @@ async fn newest_unreadable_snapshot_of_each_series_is_reported_and_an_outage_fai
 async fn layer_supersedes_only_the_snapshots_that_are_older() {
     let records = Box::pin(newest_first(&[series(1, "main"); 5])).await;
     let state = MachineState { records: records[1..].to_vec(), ..MachineState::default() };
-    let layer = StateLayer { record: records[2].clone(), region: Arc::default(), job: None };
+    let layer = StateLayer { record: records[2].clone(), region: Arc::default(), job: None, only_adds: false };
     assert_eq!(Vec::from_iter(state.older_than(&layer).cloned()), records[3..]);
     assert_eq!([4, 0].map(|position| state.can_read(&records[position].id)), [true, false]);
 }

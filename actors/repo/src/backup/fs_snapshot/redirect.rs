@@ -14,7 +14,7 @@ use std::{
 
 use env::{
     Files,
-    files::{Attributes, Directory, Handle, Kind, LinkKind, Metadata, Name, Names, SourceFile, TargetFile, Xattr},
+    files::{Attributes, Directory, Handle, Kind, LinkKind, Metadata, Name, Names, SourceFile, Xattr},
     fs_snapshot::{PROC_SELF_FD, SnapshotGuard, VolumeState, volume_containing},
 };
 use protocol::{
@@ -290,10 +290,6 @@ impl RedirectedDirectory {
     }
 }
 
-fn read_only_error<T>() -> io::Result<T> {
-    Err(io::ErrorKind::ReadOnlyFilesystem.into())
-}
-
 impl Handle for RedirectedDirectory {
     fn metadata(&self) -> io::Result<Metadata> {
         Ok(with_live_numbers(self.inner.metadata()?, self.renumbering))
@@ -304,7 +300,7 @@ impl Handle for RedirectedDirectory {
     }
 
     fn set_attributes(&self, _: &Attributes) -> io::Result<()> {
-        read_only_error()
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
     }
 }
 
@@ -392,7 +388,7 @@ impl Directory for RedirectedDirectory {
         let location = self.locate(name)?;
         // A file in a snapshot cannot change, so it needs no reflink copy.
         if location.renumbering.is_some() {
-            return read_only_error();
+            return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
         let clone = location.parent.clone_file(location.name)?;
         insert_unless_full(&mut self.redirects.lock_exceptions().reflinked_files, self.path.join(name.as_os()));
@@ -405,38 +401,6 @@ impl Directory for RedirectedDirectory {
 
     fn link_kind(&self, name: Name<'_>) -> Option<LinkKind> {
         self.inner.link_kind(name)
-    }
-
-    fn create_dir(&self, _: Name<'_>) -> io::Result<Arc<dyn Directory>> {
-        read_only_error()
-    }
-
-    fn create_file(&self, _: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
-        read_only_error()
-    }
-
-    fn create_node(&self, _: Name<'_>, _: Kind, _: u64) -> io::Result<Box<dyn Handle>> {
-        read_only_error()
-    }
-
-    fn symlink(&self, _: Name<'_>, _: &OsStr) -> io::Result<Box<dyn Handle>> {
-        read_only_error()
-    }
-
-    fn hard_link(&self, _: Name<'_>, _: &dyn Handle) -> io::Result<()> {
-        read_only_error()
-    }
-
-    fn rename(&self, _: Name<'_>, _: Name<'_>) -> io::Result<()> {
-        read_only_error()
-    }
-
-    fn rename_new(&self, _: Name<'_>, _: Name<'_>) -> io::Result<()> {
-        read_only_error()
-    }
-
-    fn remove(&self, _: Name<'_>) -> io::Result<()> {
-        read_only_error()
     }
 }
 

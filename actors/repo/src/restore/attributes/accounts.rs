@@ -39,7 +39,7 @@ pub async fn will_restore_passwd(
         entry => entry?,
     };
     let EntryContent::File { len, .. } = entry.what else { return Ok(false) };
-    if !selector.selects_file(relative_path) {
+    if !selector.selects_path(relative_path, false) {
         return Ok(false);
     }
 

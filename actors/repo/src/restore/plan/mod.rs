@@ -113,7 +113,7 @@ pub async fn set_up_and_restore(
             .await?;
     let start = run.path.as_deref().unwrap_or(Path::new("/"));
     writer.outcome.flaws =
-        view.flaws(&snapshot, start, &|problem| selector.selects_flaw(Path::new(&problem.path))).await?;
+        view.flaws(&snapshot, start, &|flaw, is_dir| selector.selects_flaw(Path::new(&flaw.path), is_dir)).await?;
     for problem in snapshot.attribute_problems().take(ATTRIBUTE_WARNINGS_MAX) {
         progress.warn(format!("{} is in the snapshot, but {}.", problem.path, problem.reason));
     }

@@ -119,13 +119,13 @@ impl RestoreSelector {
         (verdict, pattern_verdict == SelectionVerdict::Selected)
     }
 
-    /// Whether the restore selects a file, given its path below the start.
-    pub fn selects_file(&self, file: &Path) -> bool {
+    /// Whether the restore selects a file, or may select anything in a directory, given its path below the start.
+    pub fn selects_path(&self, file: &Path, is_dir: bool) -> bool {
         let mut path = PathBuf::new();
         let mut is_included = false;
         for name in file {
             path.push(name);
-            match self.evaluate(&path, path != file, is_included) {
+            match self.evaluate(&path, is_dir || path != file, is_included) {
                 (SelectionVerdict::Excluded, _) => return false,
                 (_, by_pattern) => is_included = by_pattern,
             }
@@ -134,12 +134,12 @@ impl RestoreSelector {
     }
 
     /// Whether a flaw at this absolute path concerns the restore. It may also be above the start, or a directory.
-    pub fn selects_flaw(&self, path: &Path) -> bool {
+    pub fn selects_flaw(&self, path: &Path, is_dir: bool) -> bool {
         let below: PathBuf = path.components().skip(self.start.components().count()).collect();
         let anywhere = Self { region: None, has_selected: Arc::default(), ..self.clone() };
         let leads_to_selection = self.paths.iter().any(|selected| selected.starts_with(&below));
         self.region.as_ref().is_none_or(|region| region.answers_for(path, &self.supplied))
-            && (leads_to_selection || anywhere.selects_file(&below))
+            && (leads_to_selection || anywhere.selects_path(&below, is_dir))
     }
 
     /// Whether the selected subtrees contain a directory, whatever the patterns select in it.

@@ -281,24 +281,7 @@ pub fn prepare_target(
                 target.display()
             )));
         }
-    } else if is_dry_run {
-        let rights = assumed_rights;
-        let directory = None;
-        let is_parent_world_writable = false;
-        return Ok(PreparedTarget {
-            rights,
-            directory,
-            existing,
-            has_world_writable_parent: is_parent_world_writable,
-            swap_risk,
-            entry_swap_risk,
-            is_empty,
-            has_only_lost_found,
-            data_dir_guard,
-            made_writable,
-            created_directories: created,
-        });
-    } else {
+    } else if !is_dry_run {
         for name in &missing {
             let name = Name::new(name).map_err(to_target_error)?;
             let is_target = created.len() + 1 == missing.len();
@@ -320,7 +303,7 @@ pub fn prepare_target(
     } else {
         probe_rights(assumed_rights, target, &directory).map_err(to_target_error)?
     };
-    let directory = Some(directory);
+    let directory = (missing.is_empty() || !is_dry_run).then_some(directory);
     Ok(PreparedTarget {
         rights,
         directory,

@@ -4,7 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ffi::{OsStr, OsString},
+    ffi::OsString,
     fs::File,
     io,
     path::{Path, PathBuf},
@@ -14,8 +14,7 @@ use std::{
 use ::env::{
     Files,
     files::{
-        Attributes, Directory, Handle, Kind, Metadata, Name, Names, OnlineCopyEnd, SourceFile, TargetFile, Xattr,
-        replaced_by_dump_error,
+        Attributes, Directory, Handle, Metadata, Name, Names, OnlineCopyEnd, SourceFile, Xattr, replaced_by_dump_error,
     },
 };
 use protocol::{format::reading::Reading, time::UnixMillis};
@@ -174,10 +173,6 @@ impl OnlineDirectory {
     }
 }
 
-fn read_only_error<T>() -> io::Result<T> {
-    Err(io::ErrorKind::ReadOnlyFilesystem.into())
-}
-
 impl Handle for OnlineDirectory {
     fn metadata(&self) -> io::Result<Metadata> {
         self.inner.metadata()
@@ -188,7 +183,7 @@ impl Handle for OnlineDirectory {
     }
 
     fn set_attributes(&self, _: &Attributes) -> io::Result<()> {
-        read_only_error()
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
     }
 }
 
@@ -261,37 +256,5 @@ impl Directory for OnlineDirectory {
 
     fn flags(&self) -> u32 {
         self.inner.flags()
-    }
-
-    fn create_dir(&self, _: Name<'_>) -> io::Result<Arc<dyn Directory>> {
-        read_only_error()
-    }
-
-    fn create_file(&self, _: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
-        read_only_error()
-    }
-
-    fn create_node(&self, _: Name<'_>, _: Kind, _: u64) -> io::Result<Box<dyn Handle>> {
-        read_only_error()
-    }
-
-    fn symlink(&self, _: Name<'_>, _: &OsStr) -> io::Result<Box<dyn Handle>> {
-        read_only_error()
-    }
-
-    fn hard_link(&self, _: Name<'_>, _: &dyn Handle) -> io::Result<()> {
-        read_only_error()
-    }
-
-    fn rename(&self, _: Name<'_>, _: Name<'_>) -> io::Result<()> {
-        read_only_error()
-    }
-
-    fn rename_new(&self, _: Name<'_>, _: Name<'_>) -> io::Result<()> {
-        read_only_error()
-    }
-
-    fn remove(&self, _: Name<'_>) -> io::Result<()> {
-        read_only_error()
     }
 }

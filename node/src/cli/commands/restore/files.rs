@@ -174,8 +174,7 @@ fn resume_advice(args: &RestoreArgs, state: &FolderState) -> String {
     if state.layers.len() == 1 {
         return format!("restore {} again with {options}", state.snapshot().id.short());
     }
-    let newest = state.layers.iter().map(|layer| layer.record.taken_at()).max().filter(|_| state.moment == Moment::Now);
-    let time = newest.map(|newest| format!(" and --at '{}'", newest.utc()));
+    let time = (state.moment == Moment::Now).then(|| format!(" and --at '{}'", state.newest().taken_at().utc()));
     format!("repeat this command with {options}{}", time.unwrap_or_default())
 }
 

@@ -23,7 +23,6 @@ use node_session::{
 };
 use protocol::path::{Path, PathBuf};
 
-pub(super) use self::report::snapshot_label;
 use self::{
     report::{PlannedAction, RestoreCommandReport},
     selection::select_state,

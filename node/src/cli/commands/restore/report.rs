@@ -1,7 +1,6 @@
 //! The result of a restore and the lines of a dry run, as text and as JSON.
 
-use control::snapshots::JobNames;
-use node_host::{human, text::safe_path};
+use node_host::text::safe_path;
 use node_session::{
     error::ErrorCode,
     reader::ReaderSession,
@@ -59,12 +58,6 @@ impl RestoreCommandReport<'_> {
 pub(super) struct PlannedAction {
     deed: &'static str,
     path: String,
-}
-
-/// A snapshot's id and time, and its job unless that is `main`.
-pub fn snapshot_label(snapshot: &SnapshotRecord, names: &JobNames) -> String {
-    let job = names.name(snapshot).filter(|job| !job.is_main()).map(|job| format!(" (job {job})"));
-    format!("{} from {}{}", snapshot.id.short(), human::time(snapshot.taken_at()), job.unwrap_or_default())
 }
 
 pub(super) fn verdict_text(outcome: &RestoreOutcome, target: &Path, is_dry_run: bool) -> String {

@@ -1,13 +1,14 @@
 //! Selects what a restore reads: the snapshots, and the paths in them.
 
 use actors_client::snapshots::{FolderState, read_job_names};
+use node_host::human;
 use node_session::{error::CliError, reader::ReaderSession, restore::layers, terminal::output::CommandOutput};
 use protocol::{
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
 
-use super::{RestoreArgs, report::snapshot_label};
+use super::RestoreArgs;
 
 /// Resolves the address with the help of the `--path` values, and prints the snapshots that it means.
 pub(super) async fn select_state(
@@ -25,7 +26,8 @@ pub(super) async fn select_state(
     }
 
     let names = read_job_names(&mut **session.catalog.lock_reader().await?, std::slice::from_ref(first)).await;
-    output.status(&format!("Snapshot {}", snapshot_label(first, &names)));
+    let job = names.name(first).filter(|job| !job.is_main()).map(|job| format!(" (job {job})")).unwrap_or_default();
+    output.status(&format!("Snapshot {} from {}{job}", first.id.short(), human::time(first.taken_at())));
     warn_of_failed_dumps(session, first).await?;
     for layer in &state.layers[1..] {
         output.status(&layers::supplied_note(layer));

@@ -1,6 +1,5 @@
 //! The `snapshot diff` command.
 
-use actors_client::snapshots::read_job_names;
 use control::snapshots::SnapshotRef;
 use node_host::{human, text::listed_path};
 use node_session::{
@@ -19,7 +18,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::describe::{file_size, kind_name_and_letter};
-use crate::cli::commands::restore::snapshot_label;
 
 /// Show the differences between two snapshots.
 ///
@@ -107,10 +105,8 @@ async fn diff(session: &ReaderSession, args: SnapshotDiffArgs, output: CommandOu
     let before = session.resolve_state(&args.before.unwrap_or(SnapshotRef::BeforeLatest(1)).into(), paths).await?;
     let after = session.resolve_state(&args.after.unwrap_or(SnapshotRef::Latest).into(), paths).await?;
     if is_bare {
-        let snapshots = [&before, &after].map(|state| state.snapshot().clone());
-        let names = read_job_names(&mut **session.catalog.lock_reader().await?, &snapshots).await;
-        let [first, second] = snapshots.map(|snapshot| snapshot_label(&snapshot, &names));
-        output.status(&format!("Comparing snapshot {first} with {second}"));
+        let [first, second] = [&before, &after].map(|state| human::time(state.newest().taken_at()));
+        output.status(&format!("Comparing the files of {first} with those of {second}"));
     }
     let (before, after) = (session.tree_of(before).await?, session.tree_of(after).await?);
     let view = before.view_with(&after, &session.catalog).await?;

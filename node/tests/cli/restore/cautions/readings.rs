@@ -85,7 +85,11 @@ impl<'a> Expected<'a> {
     }
 
     fn is_named_in(&self, text: &str) -> bool {
-        self.alternative.is_none_or(|id| text.contains(&format!("after snapshot {} from", &id[..8])))
+        self.alternative.is_none_or(|id| {
+            [format!("after snapshot {} from", &id[..8]), format!("restore?snapshot={id}")]
+                .iter()
+                .any(|name| text.contains(name))
+        })
     }
 }
 

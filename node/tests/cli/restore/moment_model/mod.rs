@@ -174,7 +174,7 @@ proptest! {
         ..ProptestConfig::default()
     })]
     #[test]
-    #[ignore = "variation"]
+    #[ignore = "needs root and FUSE"]
     fn every_command_gives_the_state_of_the_model_at_each_moment(
         jobs in [job(&DIRECTORIES[..1]), job(&DIRECTORIES), job(&DIRECTORIES)],
         steps in steps(),

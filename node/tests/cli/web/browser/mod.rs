@@ -75,6 +75,8 @@ fn an_operator_runs_the_fleet_and_restores_a_file_in_a_browser() {
     let report = demo.file(OsStr::from_bytes(b"report-\xe9.bin"));
     let old_version = noise("", 5 << 20);
     fs::write(&report, &old_version).unwrap();
+    // Its loss must be too small a part of the machine for an alarm.
+    fs::write(demo.file("archive"), noise("archive", 24 << 20)).unwrap();
     fs::write(demo.file(HOSTILE_NAME), HOSTILE_CONTENT).unwrap();
     order_a_backup(browser, &demo);
     fs::write(&report, "overwritten by mistake").unwrap();

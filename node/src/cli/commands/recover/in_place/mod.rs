@@ -33,7 +33,6 @@ use node_session::{
     terminal::{input, output::CommandOutput},
 };
 use protocol::{
-    format::tree::Entry,
     ids::SnapshotId,
     path::{Path, PathBuf},
     time::UnixMillis,
@@ -232,15 +231,9 @@ fn with_database_files(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 /// The directory at which the restore of a folder starts. `None` if the snapshot lacks the folder, or if it is the file
 /// of a stream, which never had a place.
 async fn start_directory(client: &mut Client, layer: &StateLayer, folder: &Path) -> Result<Option<PathBuf>, CliError> {
-    // The listing of anything but a directory is the path itself.
-    let mut is_directory = true;
-    let mut visit = |listed: &Path, _: &Entry| {
-        is_directory = listed != folder;
-        false
-    };
-    match client.ls(&layer.record, folder.into(), false, &mut visit).await {
-        Ok(()) if is_directory => Ok(Some(folder.into())),
-        Ok(()) => Ok(folder.parent().filter(|parent| parent.parent().is_some()).map(Path::to_path_buf)),
+    match client.file_at(&layer.record, folder).await {
+        Ok(None) => Ok(Some(folder.into())),
+        Ok(Some(_)) => Ok(folder.parent().filter(|parent| parent.parent().is_some()).map(Path::to_path_buf)),
         Err(error) if matches!(error.kind, RepoErrorKind::NotFound | RepoErrorKind::Corrupt) => Ok(None),
         Err(error) => Err(error.into()),
     }

@@ -19,7 +19,6 @@ use node_session::terminal::{
     progress::{ProgressLabel, run_with_progress},
 };
 use protocol::{
-    format::tree::Entry,
     path::{Path, PathBuf, to_host},
     time::UnixMillis,
 };
@@ -145,13 +144,7 @@ impl Survey {
             return false;
         }
         // A restore gives a file the snapshot's time, whereas an edit sets the current one.
-        let mut has_stored_time = false;
-        let mut visit = |listed: &Path, entry: &Entry| {
-            has_stored_time = listed == path && entry.attributes.mtime == existing.mtime;
-            false
-        };
-        let _ = client.ls(&layer.record, path.into(), false, &mut visit).await;
-        has_stored_time
+        matches!(client.file_at(&layer.record, path).await, Ok(Some(entry)) if entry.attributes.mtime == existing.mtime)
     }
 }
 
