@@ -133,17 +133,11 @@ impl SnapshotNames {
         let (listing, latest) = session.list_with_latest().await?;
         let mut names = Self::new(listing, latest);
         names.merged = previous.map(|previous| previous.merged.clone()).unwrap_or_default();
-        match previous {
-            _ if latest.is_none() => {}
-            Some(previous) if previous.ids == names.ids && !session.cautions.is_incomplete() => {
-                names.merged_latest.clone_from(&previous.merged_latest);
-            }
+        if let Some(previous) = previous.filter(|old| old.ids == names.ids && !session.cautions.is_incomplete()) {
+            names.merged_latest.clone_from(&previous.merged_latest);
+        } else if let (Some(_), Err(error)) = (latest, Box::pin(names.merge_latest(session)).await) {
             // The single snapshots must stay available.
-            _ => {
-                if let Err(error) = Box::pin(names.merge_latest(session)).await {
-                    session.cautions.show(&SnapshotCaution::PartUnreadable(error.message));
-                }
-            }
+            session.cautions.show(&SnapshotCaution::PartUnreadable(error.message));
         }
         Ok(names)
     }
@@ -252,16 +246,10 @@ fn snapshot_root(parent: &Arc<MountNode>, name: &str, listed: &ListedSnapshot) -
 fn tree_root(parent: &Arc<MountNode>, name: &str, tree: Arc<MachineTree>) -> Arc<MountNode> {
     let record = tree.state.snapshot();
     let key = node::child_key(parent.key, format!("{name}/{}", record.id).as_bytes());
-    let root = tree.snapshot.manifest.root_directory();
     let mut entry = tree.snapshot.root_if_backed_up().unwrap_or_else(|| directory_entry(name, record.taken_at()));
     entry.name = Blob(name.into());
-    entry.what = EntryContent::Directory { content: root.clone() };
-    MountNode::new(
-        key,
-        MountNodeRole::Stored(Arc::new(MountedSnapshot { key, tree, root })),
-        entry,
-        Some(parent.clone()),
-    )
+    entry.what = EntryContent::Directory { content: tree.snapshot.manifest.root_directory() };
+    MountNode::new(key, MountNodeRole::Stored(Arc::new(MountedSnapshot { key, tree })), entry, Some(parent.clone()))
 }
 
 fn directory_entry(name: &str, time: UnixMillis) -> Entry {

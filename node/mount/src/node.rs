@@ -14,7 +14,7 @@ use protocol::{
     codec::{self, blob::Blob},
     format::{
         content::Piece,
-        tree::{Directory, Entry, EntryAttributes, EntryContent},
+        tree::{Entry, EntryAttributes, EntryContent},
     },
     time::{FileTime, UnixMillis},
 };
@@ -34,7 +34,6 @@ pub type MountNodeKey = u128;
 pub struct MountedSnapshot {
     pub key: MountNodeKey,
     pub tree: Arc<MachineTree>,
-    pub root: Directory,
 }
 
 /// The part of the mount to which a node belongs.

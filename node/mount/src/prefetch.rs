@@ -49,7 +49,8 @@ impl MountPrefetcher {
             advance_past(&mut walk, &path).await?;
             walk
         } else if self.ascending_files > ASCENDING_FILES_MIN {
-            let walk = SnapshotWalk::after(&view.trees, snapshot.root.clone(), &path).await?;
+            let walk =
+                SnapshotWalk::after(&view.trees, snapshot.tree.snapshot.manifest.root_directory(), &path).await?;
             let mut walk = PrefetchingWalk::new(view, self.cache.clone(), walk);
             walk.fill_window().await?;
             walk

@@ -21,7 +21,7 @@ use env::{
 use protocol::{
     path::{OsStr, OsStrExt as _, Path, PathBuf},
     record::Order,
-    replicated::{Cause, SnapshotRecord},
+    replicated::Cause,
 };
 use repo::{CancellationToken, RepoError};
 
@@ -114,7 +114,12 @@ impl Client {
         let scope = SelectionScope::of(&records).with_filter(SnapshotFilter { chosen_moment, ..Default::default() });
         let address = SnapshotAddress { snapshot: reference, path: Some(path.clone()) };
         let (SelectedSnapshot { snapshot, cautions, .. }, state) = select_state(self, &scope, &address, &[]).await?;
-        let is_directory = self.is_directory_in(&snapshot, &path).await?;
+        let is_directory = match self.file_at(&snapshot, &path).await {
+            Err(error) if matches!(error.kind, repo::RepoErrorKind::NotFound | repo::RepoErrorKind::Invalid) => {
+                return Err(OrderFailure(Cause::PATH_NOT_FOUND, error.full_message()));
+            }
+            file => file?.is_none(),
+        };
         log_losses(&cautions);
         if needs_choice && cautions.iter().any(|caution| caution.alarming_loss().is_some()) {
             return Err(OrderFailure(Cause::AFTER_ALARM, "nothing was restored".into()));
@@ -159,17 +164,6 @@ impl Client {
         tracing::info!(to = ?copy, "restored files on an order");
         let files = env.files.clone();
         run_blocking(&*env.blocking, move || give_to_owner(&*files, &*private_dir, &copy)).await.map_err(unwritable)
-    }
-
-    /// Whether a snapshot has a directory at this path.
-    async fn is_directory_in(&mut self, snapshot: &SnapshotRecord, path: &Path) -> Result<bool, OrderFailure> {
-        match self.file_at(snapshot, path).await {
-            Ok(file) => Ok(file.is_none()),
-            Err(error) if matches!(error.kind, repo::RepoErrorKind::NotFound | repo::RepoErrorKind::Invalid) => {
-                Err(OrderFailure(Cause::PATH_NOT_FOUND, error.full_message()))
-            }
-            Err(error) => Err(error.into()),
-        }
     }
 }
 

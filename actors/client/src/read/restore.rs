@@ -22,6 +22,20 @@ pub(crate) struct PreparedRestore {
     publisher: Option<RestorePublisher>,
 }
 
+impl RestoreRequest {
+    /// The parameters with which the repository carries it out.
+    pub async fn into_run<R: SnapshotReader + ?Sized>(
+        self,
+        reader: &mut R,
+        cancel: CancellationToken,
+    ) -> Result<RestoreRun, RepoError> {
+        let Self { snapshot, path, target, options, limits } = self;
+        let (segments, snapshot) = (reader.segments(&snapshot).await?, snapshot.commit.object);
+        let (memory_bytes, downloads) = (limits.memory_bytes, limits.transfers);
+        Ok(RestoreRun { segments, snapshot, path, target, options, memory_bytes, downloads, cancel })
+    }
+}
+
 impl PreparedRestore {
     pub async fn new<R: SnapshotReader + ?Sized>(
         reader: &mut R,
@@ -35,16 +49,7 @@ impl PreparedRestore {
         for key in reader.known_damage(request.snapshot.repository) {
             context.damaged_objects.add_from_earlier_run(key);
         }
-        let parameters = RestoreRun {
-            segments: reader.segments(&request.snapshot).await?,
-            snapshot: request.snapshot.commit.object,
-            path: request.path,
-            target: request.target,
-            options: request.options,
-            memory_bytes: request.limits.memory_bytes,
-            downloads: request.limits.transfers,
-            cancel,
-        };
+        let parameters = request.into_run(reader, cancel).await?;
         let publisher = if parameters.options.dry_run.is_none() { reader.restore_publisher() } else { None };
         Ok(Self { context, parameters, rescue: reader.rescue_options(), publisher })
     }

@@ -181,8 +181,7 @@ impl SnapshotCatalog {
         let mut reader = self.lock_reader().await.map_err(SelectError::Access)?;
         let records = self.records_from(&mut **reader).await.map_err(SelectError::Access)?;
         let listing = self.snapshots();
-        let scope = self.scope(&records, &listing);
-        Box::pin(select(&mut **reader, &scope, address, paths)).await
+        select(&mut **reader, &self.scope(&records, &listing), address, paths).await
     }
 
     /// Selects the state that an address means, as [`select_state`] does.

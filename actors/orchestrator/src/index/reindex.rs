@@ -14,9 +14,7 @@ use protocol::{
 };
 
 use super::{
-    repair,
-    run_writer::IndexRunWriter,
-    share_packs,
+    repair, share_packs,
     store::{IndexLocation, IndexPublisher, ObjectRead, retryable_failure, with_retries},
 };
 use crate::context::Context;
@@ -131,14 +129,7 @@ async fn read_pack_locations(
 pub async fn publish_rows(
     publisher: &IndexPublisher,
     scope: Option<ClientId>,
-    mut rows: Vec<IndexLocation>,
+    rows: Vec<IndexLocation>,
 ) -> Result<(), Failure> {
-    rows.sort_unstable();
-    let mut writer = IndexRunWriter::new(publisher);
-    for row in rows {
-        writer.push(row).await?;
-    }
-    let mut publication = publisher.new_publication(scope);
-    publication.segments = writer.finish().await?;
-    if publication.segments.is_empty() { Ok(()) } else { publisher.publish(publication).await }
+    super::repair::publish_repairs(publisher, scope, rows, Vec::new()).await
 }

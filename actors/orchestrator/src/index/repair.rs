@@ -81,7 +81,7 @@ pub async fn reindex_leases(
 }
 
 /// Publishes rows, and records the leases that they repair.
-async fn publish_repairs(
+pub(super) async fn publish_repairs(
     publisher: &IndexPublisher,
     scope: Option<ClientId>,
     mut rows: Vec<IndexLocation>,
@@ -95,7 +95,11 @@ async fn publish_repairs(
     let mut publication = publisher.new_publication(scope);
     publication.segments = writer.finish().await?;
     publication.repairs = repairs;
-    publisher.publish(publication).await
+    if publication.segments.is_empty() && publication.repairs.is_empty() {
+        Ok(())
+    } else {
+        publisher.publish(publication).await
+    }
 }
 
 /// Returns a lease's rows and its damaged packs. Each full segment is published at once, to bound memory.

@@ -10,10 +10,7 @@ use node_host::{
     text_file,
 };
 use protocol::path::{Path, PathBuf, from_host, to_host};
-use repo::{
-    CancellationToken, DeletionOutcome, DeletionPlan, FileProblems, RepoContext, RestoreOutcome, RestoreRun,
-    RunProgress,
-};
+use repo::{CancellationToken, DeletionOutcome, DeletionPlan, FileProblems, RepoContext, RestoreOutcome, RunProgress};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -71,37 +68,21 @@ impl RestoreDeletion {
     ) -> Result<Option<Self>, CliError> {
         let mut whole: Option<Self> = None;
         for request in requests.iter().filter(|request| request.options.is_followed_by_deletion) {
-            let layer = Self::plan_layer(reader, request, output).await?;
+            let context = reader.context_to_read(&request.snapshot).await?;
+            let cancel = CancellationToken::new();
+            let run = request.clone().into_run(reader, cancel.clone()).await?;
+            let planning = Box::pin(repo::plan_deletion(context.clone(), run, mount_points_below(&request.target)?));
+            let label =
+                ProgressLabel { verb: "looking for files to delete", transfer_verb: "fetched", bytes_total: None };
+            let progress = RunProgress::default();
+            let planned = run_cancellable(output, context.clock.clone(), label, &progress, &cancel, planning).await?;
+            let plan = planned.map_err(stopped_error("restore", "Nothing was changed."))?;
             match &mut whole {
-                Some(whole) => whole.plan.append(layer.plan),
-                None => whole = Some(layer),
+                Some(whole) => whole.plan.append(plan),
+                None => whole = Some(Self { context, plan }),
             }
         }
         Ok(whole)
-    }
-
-    async fn plan_layer(
-        reader: &mut dyn SnapshotReader,
-        request: &RestoreRequest,
-        output: CommandOutput,
-    ) -> Result<Self, CliError> {
-        let context = reader.context_to_read(&request.snapshot).await?;
-        let cancel = CancellationToken::new();
-        let run = RestoreRun {
-            snapshot: request.snapshot.commit.object,
-            segments: reader.segments(&request.snapshot).await?,
-            path: request.path.clone(),
-            target: request.target.clone(),
-            options: request.options.clone(),
-            memory_bytes: request.limits.memory_bytes,
-            downloads: request.limits.transfers,
-            cancel: cancel.clone(),
-        };
-        let planning = Box::pin(repo::plan_deletion(context.clone(), run, mount_points_below(&request.target)?));
-        let label = ProgressLabel { verb: "looking for files to delete", transfer_verb: "fetched", bytes_total: None };
-        let planned =
-            run_cancellable(output, context.clock.clone(), label, &RunProgress::default(), &cancel, planning).await?;
-        Ok(Self { context, plan: planned.map_err(stopped_error("restore", "Nothing was changed."))? })
     }
 
     /// Lists the paths that would be deleted, and those that would be spared. Stale journals that would be deleted are

@@ -5,11 +5,7 @@ use node_host::{
     human,
     text::{escape_controls, safe_path},
 };
-use protocol::{
-    ids::SnapshotId,
-    replicated::{LossKind, SnapshotRecord},
-    time::UnixMillis,
-};
+use protocol::{ids::SnapshotId, replicated::LossKind};
 
 use crate::platform::AS_ADMIN;
 
@@ -168,20 +164,10 @@ impl CautionWording {
     /// Words a caution for a page, which names backups by their time.
     pub fn on_page(caution: &SnapshotCaution) -> Self {
         let text = match caution {
-            SnapshotCaution::Loss(loss) => {
-                format!(
-                    "Files may be {} this backup. {}",
-                    loss_effect(loss),
-                    evidence_since(loss, &human::time(good_until(loss)))
-                )
-            }
-            SnapshotCaution::Partial(_) => {
-                "This backup was not finished. It has only the files that were backed up until then.".into()
-            }
+            SnapshotCaution::Loss(loss) => evidence_since(loss, ""),
+            SnapshotCaution::Partial(_) => "This backup was not finished, so it has only some of the files.".into(),
             SnapshotCaution::Uncompared(_) => {
-                "This backup cannot be compared with earlier ones, which may have more files, because the server does \
-                 not answer."
-                    .into()
+                "Earlier backups may have more files, but the server does not answer.".into()
             }
             _ => return Self::of(caution),
         };
@@ -190,36 +176,27 @@ impl CautionWording {
 
     /// Words the warning that a snapshot may lack data of an earlier one, which becomes the alternative.
     fn of_loss(loss: &DataLoss) -> Self {
+        let is_replaced = loss.alarm.is_some_and(|alarm| alarm.kind > LossKind::Deleted);
         let kind = match &loss.earlier {
             Some(earlier) if earlier.is_held() => "held",
-            _ if is_replaced(loss) => "replaced",
+            _ if is_replaced => "replaced",
             _ => "shrank",
         };
-        let text =
-            format!("Files may be {} snapshot {}. {}", loss_effect(loss), loss.later.short(), alarm_evidence(loss));
+        let effect = if is_replaced { "missing or replaced in" } else { "missing from" };
+        let text = format!("Files may be {effect} snapshot {}. {}", loss.later.short(), alarm_evidence(loss));
         Self { kind, level: CautionLevel::Warning, text, alternative: loss.earlier_id() }
     }
 }
 
-fn is_replaced(loss: &DataLoss) -> bool {
-    loss.alarm.is_some_and(|alarm| alarm.kind > LossKind::Deleted)
-}
-
-fn loss_effect(loss: &DataLoss) -> &'static str {
-    if is_replaced(loss) { "missing or replaced in" } else { "missing from" }
-}
-
-fn good_until(loss: &DataLoss) -> UnixMillis {
-    loss.earlier.as_ref().map(SnapshotRecord::taken_at).or(loss.alarm.map(|alarm| alarm.good_until)).unwrap_or_default()
-}
-
 /// The sentences that say when files were lost, how many, and which.
 pub(super) fn alarm_evidence(loss: &DataLoss) -> String {
-    let snapshot = loss.earlier_id().map(|id| format!("snapshot {} from ", id.short()));
-    evidence_since(loss, &(snapshot.unwrap_or_default() + &human::time(good_until(loss))))
+    evidence_since(loss, &loss.earlier_id().map(|id| format!("snapshot {} from ", id.short())).unwrap_or_default())
 }
 
-fn evidence_since(loss: &DataLoss, since: &str) -> String {
+/// The same, with these words before the last good time.
+fn evidence_since(loss: &DataLoss, label: &str) -> String {
+    let time = loss.earlier.as_ref().map(|earlier| earlier.taken_at()).or(loss.alarm.map(|alarm| alarm.good_until));
+    let since = format!("{label}{}", human::time(time.unwrap_or_default()));
     let kind = loss.alarm.map(|alarm| alarm.kind);
     let mut text = match kind {
         None => format!("The backups after {since} lack a source, a disk or excluded files."),

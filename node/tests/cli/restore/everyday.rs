@@ -25,7 +25,7 @@ fn everyday_questions_are_answered_for_each_job() {
 
     bare_diff_shows_a_move_and_the_deletion_in_it(&fleet);
     file_modified_in_a_moved_directory_has_its_sizes(&fleet);
-    named_file_is_compared_by_content(&fleet);
+    file_is_compared_by_content(&fleet);
     downloads_obey_the_option_and_the_policy(&fleet);
 }
 
@@ -63,7 +63,7 @@ fn file_modified_in_a_moved_directory_has_its_sizes(fleet: &Fleet) {
     assert!(changes.contains("M newer/note  (+10 B, -5 B)\n"), "{changes}");
 }
 
-fn named_file_is_compared_by_content(fleet: &Fleet) {
+fn file_is_compared_by_content(fleet: &Fleet) {
     let folder = fleet.file("photos");
     let cat = fleet.file("photos/cat");
     let after_restore = |args: &[&str]| {
@@ -73,7 +73,7 @@ fn named_file_is_compared_by_content(fleet: &Fleet) {
         fleet.client("a", &[&["restore", "--overwrite", "if-changed"], args].concat()).well();
         fs::read_to_string(&cat).unwrap()
     };
-    assert_eq!(after_restore(&[&format!("latest:{folder}"), &folder]), "rotten");
+    assert_eq!(after_restore(&[&format!("latest:{folder}"), &folder]), "stored");
     assert_eq!(after_restore(&[&format!("latest:{cat}"), &cat]), "stored");
     assert_eq!(after_restore(&[&format!("latest:{folder}"), &folder, "--path", "cat", "--path", "dog"]), "stored");
 }

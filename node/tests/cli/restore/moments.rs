@@ -192,7 +192,7 @@ fn each_job_decides_on_the_deletions_in_its_part_of_a_folder() {
     let files = |to: &str| fleet.client("a", &["restore", "latest", &fleet.file(to)]).well()["files"].clone();
     assert_eq!(files("alone"), 3);
     back_up(&fleet, "hourly");
-    assert_eq!(files("together"), 5);
+    assert_eq!(files("together"), files_below(&fleet.path("source")).len());
 
     // A deleted folder also has the files that the job which last saw it excludes.
     back_up(&fleet, "main");

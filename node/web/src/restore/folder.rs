@@ -156,28 +156,22 @@ async fn show_folder(
     let folder_address = EntryAddress::new(&id, &path);
     // The first page of a moment stands for all of it, also for sources that it has lost.
     let focus = (!address.path.is_empty()).then_some(&*path);
+    let is_first_page = address.snapshot.is_empty() && focus.is_none() && listed.can_be_latest();
     let mut frame = match &tree {
-        Ok(tree) if !address.snapshot.is_empty() || focus.is_some() || !listed.can_be_latest() => {
-            state.frame_of(tree, focus).await?
-        }
+        Ok(tree) if !is_first_page => state.frame_of(tree, focus).await?,
         _ => state.frame_of_all().await?,
     };
     let mut commands = Vec::new();
     let listed_folder = async {
         let tree = tree.as_ref().map_err(Clone::clone)?;
-        if address.snapshot.is_empty() && focus.is_none() {
+        if is_first_page {
             frame.notices.extend(display::caution_notices(&tree.cautions, None));
         }
         let view = tree.view(&state.catalog).await?;
-        let entry = view.require_entry(&tree.snapshot, &path).await.map_err(|error| match error.kind {
-            RepoErrorKind::NotFound => {
-                RepoError::new(error.kind, "it did not exist at that time, or was not backed up")
-            }
-            _ => error,
-        })?;
-        let EntryContent::Directory { content } = entry.what else {
-            return Ok(None);
-        };
+        let absent = RepoError::new(RepoErrorKind::NotFound, "it did not exist at that time, or was not backed up");
+        let entry = view.require_entry(&tree.snapshot, &path).await;
+        let entry = entry.map_err(|error| if error.kind == absent.kind { absent } else { error })?;
+        let EntryContent::Directory { content } = entry.what else { return Ok(None) };
         frame.notices.extend(display::flaw_notice(&view.flaws(&tree.snapshot, &path, &|_, _| true).await?));
         commands = folder_commands(&page, tree, &path, address.by_size);
         Ok::<_, RepoError>(Some(if address.by_size {

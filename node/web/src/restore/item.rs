@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use actors_client::snapshots::{FolderState, ListedSnapshot, MachineTree};
+use actors_client::snapshots::{FolderState, ListedSnapshot, MachineTree, StateLayer};
 use node_host::human;
 use protocol::{
     format::tree::Entry,
@@ -122,14 +122,9 @@ impl RestorePagesState {
     async fn layers_with(&self, state: &FolderState, paths: &[&Path]) -> FolderState {
         let mut layers = Vec::new();
         for layer in state.layers.iter().filter(|_| state.layers.len() > 1) {
+            let Some(listed) = self.catalog.get(&layer.record.id) else { return state.clone() };
             for path in paths.iter().filter(|path| layer.region.overlaps(path)) {
-                let is_absent = match self.catalog.get(&layer.record.id) {
-                    Some(listed) => {
-                        self.stored_entry(&listed, path).await.is_err_and(|error| error.kind == RepoErrorKind::NotFound)
-                    }
-                    None => false,
-                };
-                if !is_absent {
+                if !self.stored_entry(&listed, path).await.is_err_and(|error| error.kind == RepoErrorKind::NotFound) {
                     layers.push(layer.clone());
                     break;
                 }
@@ -147,8 +142,6 @@ impl RestorePagesState {
 /// The current moment if what `source` has at `path` is still a part of it, and else that of `source`. From there, the
 /// user does not reach older files of other folders by going up.
 pub(super) fn last_moment_with(current: Option<&MachineTree>, source: SnapshotId, path: &Path) -> SnapshotId {
-    let has_it = |tree: &&MachineTree| {
-        tree.state.layers.iter().any(|layer| layer.record.id == source && layer.region.overlaps(path))
-    };
-    current.filter(has_it).map_or(source, |tree| tree.state.newest().id)
+    let supplies = |layer: &StateLayer| layer.record.id == source && layer.region.overlaps(path);
+    current.filter(|tree| tree.state.layers.iter().any(supplies)).map_or(source, |tree| tree.state.newest().id)
 }

@@ -49,7 +49,7 @@ use protocol::{
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
-use repo::{ChunkCache, DirectorySizer, RepoErrorKind};
+use repo::{ChunkCache, DirectorySizer, PathRegion, RepoErrorKind};
 
 use self::{
     address::EntryAddress,
@@ -273,9 +273,8 @@ impl RestorePagesState {
         let paths = Vec::from_iter(path.map(Path::to_path_buf));
         let mut cautions = tree.cautions.clone();
         let layers = &tree.state.layers;
-        for layer in
-            layers.iter().filter(|layer| layers.len() == 1 || path.is_none_or(|path| layer.region.overlaps(path)))
-        {
+        let is_shown = |region: &PathRegion| layers.len() == 1 || path.is_none_or(|path| region.overlaps(path));
+        for layer in layers.iter().filter(|layer| is_shown(&layer.region)) {
             let address = SnapshotRef::IdPrefix(layer.record.id.to_string()).into();
             cautions.extend(self.catalog.select(&address, &paths).await.map_err(CliError::from)?.cautions);
         }

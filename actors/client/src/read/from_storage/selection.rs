@@ -81,7 +81,7 @@ impl CommitSelection {
     /// A client's commits, in ascending order.
     pub async fn list_commits(&mut self, client: ClientId) -> Result<Vec<ObjectName>, RepoError> {
         if !self.listed.contains_key(&client) {
-            self.list_clients(&format!("{client}/")).await?;
+            self.list_clients(&client.to_string()).await?;
         }
         Ok(self.listed.entry(client).or_default().clone())
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use actors_client::{RestoreRequest, SnapshotReader, SpaceCheck, snapshots::FolderState};
 use control::snapshots::{Moment, SnapshotCaution};
-use node_host::text::escape_controls;
+use node_host::{human, text::escape_controls};
 use node_session::{
     error::{CliError, CommandExit},
     reader::ReaderSession,
@@ -24,7 +24,7 @@ use repo::{
 
 use super::{
     RestoreArgs,
-    notes::{note_full_disk, warn_of_emptied_folder, warn_of_running_system},
+    notes::{warn_of_emptied_folder, warn_of_running_system},
     report::{RestoreCommandReport, print_planned, verdict_text},
     selection::{below_start, select_state},
 };
@@ -100,7 +100,9 @@ pub(super) async fn restore(
     }
     let exit = summary::finish(&outcome, output);
     if outcome.no_space_problems > 0 {
-        note_full_disk(outcome.no_space_problems, &resume, output);
+        let items = human::counted(outcome.no_space_problems, "item");
+        output
+            .note(&format!("There was not enough disk space for {items}. To resume, free some space, then {resume}."));
     }
     let deletion_exit = deletion.map_or(CommandExit::Success, |deletion| deletion.finish(output));
     if args.delete && !args.yes {
@@ -112,11 +114,8 @@ pub(super) async fn restore(
         };
         output.note(&format!("Nothing was changed. To restore and delete, {step}."));
     }
-    Ok(match exit {
-        _ if has_failed => CommandExit::Failed,
-        CommandExit::Success => deletion_exit,
-        exit => exit,
-    })
+    let exit = if exit == CommandExit::Success { deletion_exit } else { exit };
+    Ok(if has_failed { CommandExit::Failed } else { exit })
 }
 
 /// Checks the target and runs the restore. Returns its outcome, its duration in seconds and its final progress.

@@ -67,8 +67,3 @@ pub(super) async fn warn_of_emptied_folder(session: &ReaderSession, snapshot: &S
         alternative: None,
     });
 }
-
-pub(super) fn note_full_disk(item_count: u64, resume: &str, output: CommandOutput) {
-    let items = human::counted(item_count, "item");
-    output.note(&format!("There was not enough disk space for {items}. To resume, free some space, then {resume}."));
-}

@@ -15,7 +15,7 @@ use control::{
     advice::Cure,
     snapshots::{JobNames, Moment, latest_candidates},
 };
-use node_host::{human, text::safe_path};
+pub use node_session::restore::layers::paths_text;
 use node_session::{command, error::CliError, selection::CautionWording, terminal::input};
 use protocol::{
     job::JobName,
@@ -243,12 +243,4 @@ pub(super) fn complete_snapshots(
         .hint(format!("This machine has taken over the client. Run this again with a time that {list} shows.")));
     }
     Ok(newest_first.into_iter().cloned().collect())
-}
-
-pub fn paths_text<'a>(mut paths: impl Iterator<Item = &'a Path>) -> String {
-    let first: Vec<String> = paths.by_ref().take(LISTED_MAX).map(safe_path).collect();
-    match paths.count() {
-        0 => first.join(", "),
-        more => format!("{} and {}", first.join(", "), human::counted(more as u64, "more path")),
-    }
 }
