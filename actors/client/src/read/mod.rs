@@ -276,7 +276,7 @@ pub trait SnapshotReader: Send + Sync {
         path: PathBuf,
         visit: &mut ChangeVisitor<'_>,
     ) -> Result<DiffSummary, RepoError> {
-        let later = if crate::snapshots::tree::is_stored_later(before, after)? { before } else { after };
+        let later = if is_stored_later(before, after)? { before } else { after };
         let context = self.context_to_read(later).await?;
         let view = repo::SnapshotView::new(context.clone(), self.segments(after).await?);
         let comparison = async {
@@ -353,6 +353,17 @@ async fn report_damage_found<R: SnapshotReader + ?Sized>(reader: &R, snapshot: &
     if !damaged_keys.is_empty() {
         reader.report_damaged_objects(snapshot.repository, &damaged_keys, &CancellationToken::new()).await;
     }
+}
+
+/// Whether `one` was stored after `other`, so that its keys read both. Fails if they cannot be compared.
+pub(crate) fn is_stored_later(one: &SnapshotRecord, other: &SnapshotRecord) -> Result<bool, RepoError> {
+    if (one.client, one.repository) != (other.client, other.repository) {
+        return Err(RepoError::invalid(
+            "these snapshots are in different storages, or one was made under different keys, before this machine \
+             became a separate client: compare two from the same side",
+        ));
+    }
+    Ok(one.commit.lease > other.commit.lease)
 }
 
 /// Builds a snapshot's ledger record. The client's timestamp replaces the unknown commit time.

@@ -21,7 +21,7 @@ mod select;
 mod state;
 #[cfg(test)]
 mod tests;
-pub(crate) mod tree;
+mod tree;
 mod unlisted;
 
 pub use self::{

@@ -7,6 +7,7 @@ use protocol::replicated::SnapshotRecord;
 use repo::{MergedNodes, RepoError, Snapshot, SnapshotView};
 
 use super::{FolderState, SnapshotCatalog};
+use crate::read::is_stored_later;
 
 /// The merged layers of a state.
 pub struct MachineTree {
@@ -64,15 +65,4 @@ impl MachineTree {
         view.trees.add_merged(&earlier.nodes);
         Ok(view)
     }
-}
-
-/// Whether `one` was stored after `other`, so that its keys read both. Fails if they cannot be compared.
-pub(crate) fn is_stored_later(one: &SnapshotRecord, other: &SnapshotRecord) -> Result<bool, RepoError> {
-    if (one.client, one.repository) != (other.client, other.repository) {
-        return Err(RepoError::invalid(
-            "these snapshots are in different storages, or one was made under different keys, before this machine \
-             became a separate client: compare two from the same side",
-        ));
-    }
-    Ok(one.commit.lease > other.commit.lease)
 }
