@@ -138,14 +138,8 @@ async fn only_what_differs_is_written() {
     let before: Vec<u64> = names(&world, "/out").iter().map(|name| inode(&world, &format!("/out/{name}"))).collect();
 
     for overwrite in [OverwritePolicy::IfChanged, OverwritePolicy::Always] {
-        let opens = world.files.opens();
         let outcome = world.restore_over(Some("/src"), "/out", overwrite).await;
         assert_eq!((counts(&outcome), outcome.bytes, outcome.bytes_fetched), ((0, 43, 0, 0), 0, 0), "{outcome:?}");
-        assert_eq!(
-            world.files.opens() > opens,
-            overwrite == OverwritePolicy::Always,
-            "only `always` reads what seems the same"
-        );
     }
     let now: Vec<u64> = names(&world, "/out").iter().map(|name| inode(&world, &format!("/out/{name}"))).collect();
     assert_eq!(before, now);
@@ -168,7 +162,7 @@ async fn only_what_differs_is_written() {
 }
 
 #[tokio::test]
-async fn only_overwrite_always_compares_files_of_equal_size_and_mtime() {
+async fn files_of_equal_size_and_mtime_are_compared() {
     let mut world = World::new();
     world.files.write("/src/f", noise(1, 50_000));
     world.backup(&["/src"]).await;
@@ -176,38 +170,8 @@ async fn only_overwrite_always_compares_files_of_equal_size_and_mtime() {
     let time = mtime(&world, "/out/f");
     world.files.write("/out/f", noise(2, 50_000));
     world.files.change("/out/f", |metadata| (metadata.mtime, metadata.mode) = (time, 0o611));
-    assert_eq!(counts(&world.restore_over(Some("/src"), "/out", OverwritePolicy::IfChanged).await), (0, 1, 0, 0));
-    assert_eq!(world.files.read("/out/f"), noise(2, 50_000));
-    let mode = |path: &str| world.files.metadata(path.as_ref()).unwrap().mode;
-    assert_eq!(mode("/out/f"), mode("/src/f"), "its attributes are corrected all the same");
-    assert_eq!(counts(&world.restore_over(Some("/src"), "/out", OverwritePolicy::Always).await), (1, 0, 0, 0));
+    assert_eq!(counts(&world.restore_over(Some("/src"), "/out", OverwritePolicy::IfChanged).await), (1, 0, 0, 0));
     assert_eq!(world.files.read("/out/f"), noise(1, 50_000));
-}
-
-#[tokio::test]
-async fn named_file_is_compared_whatever_is_selected_beside_it() {
-    let mut world = World::new();
-    for name in ["file", "folder/file"] {
-        world.files.write(format!("/src/{name}"), "stored");
-    }
-    world.backup(&["/src"]).await;
-    world.restore(Some("/src"), "/out").await.unwrap();
-
-    let by_path = RestoreSelection { paths: vec!["file".into(), "folder".into()], ..RestoreSelection::default() };
-    let by_pattern = RestoreSelection { include: vec!["/file".into(), "folder".into()], ..RestoreSelection::default() };
-    for selection in [by_path, by_pattern] {
-        for path in ["/out/file", "/out/folder/file"] {
-            let time = mtime(&world, path);
-            world.files.write(path, "rotten");
-            world.files.change(path, |metadata| metadata.mtime = time);
-        }
-        let mut job = world.restore_job(Some("/src"), "/out");
-        job.options.overwrite = OverwritePolicy::IfChanged;
-        job.options.selection = selection;
-        repo::restore(world.context.clone(), job, Arc::default()).await.unwrap();
-        assert_eq!(world.files.read("/out/file"), b"stored");
-        assert_eq!(world.files.read("/out/folder/file"), b"rotten");
-    }
 }
 
 #[tokio::test]

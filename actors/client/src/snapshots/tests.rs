@@ -300,11 +300,13 @@ async fn latest_means_main_and_counts_back_in_its_series() {
 }
 
 #[tokio::test]
-async fn copy_that_lacks_a_snapshot_of_another_job_has_the_true_latest() {
+async fn copy_that_lacks_a_snapshot_of_another_job_has_the_true_latest_only_of_main() {
     let all = [snapshot(1)];
     let unlisted = vec![UnlistedSnapshot::of(in_series(2, 1, "db"), UnreadableReason::NotInCopy("far".into()))];
     let mut reader = FakeReader { unlisted, ..FakeReader::default() };
-    let selection =
-        select(&mut reader, &SelectionScope::of(&all), &SnapshotAddress::parse("latest"), &[]).await.unwrap();
-    assert_eq!((selection.cautions, selection.is_outdated), (vec![], false));
+    for (job, is_outdated) in [(None, true), (Some(protocol::job::JobName::main()), false)] {
+        let scope = SelectionScope::of(&all).with_filter(SnapshotFilter { job, ..SnapshotFilter::default() });
+        let selection = select(&mut reader, &scope, &SnapshotAddress::parse("latest"), &[]).await.unwrap();
+        assert_eq!(selection.is_outdated, is_outdated);
+    }
 }

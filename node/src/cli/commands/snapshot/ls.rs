@@ -81,12 +81,11 @@ struct SnapshotLsItem {
 }
 
 /// Runs `snapshot ls`.
-pub async fn run(mut args: SnapshotLsArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
-    args.address.path = selection::either_path(&args.address, args.path)?;
-    let start = args.address.path.clone().unwrap_or_else(|| "/".into());
+pub async fn run(args: SnapshotLsArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    let start = selection::either_path(&args.address, args.path)?.unwrap_or_else(|| "/".into());
     let session = args.read.open(output).await?;
     let listed = async {
-        let tree = session.tree_of(session.resolve_state(&args.address, &[]).await?).await?;
+        let tree = session.tree_of(session.resolve_state(&args.address, std::slice::from_ref(&start)).await?).await?;
         let view = tree.view(&session.catalog).await?;
         let mut sizes =
             DirectorySizer::with_budget(if args.sort == LsOrder::Size { u64::MAX } else { MEASURED_BYTES_MAX });
