@@ -3,7 +3,7 @@
 //! The two syntaxes differ in braces, named classes, escapes inside a class, and whether a class matches `/`. The
 //! translation follows git, with one extension: braces that contain a comma, as in `*.{iso,img}`, list alternatives.
 
-use std::str::Chars;
+use std::{collections::BTreeSet, str::Chars};
 
 use globset::{Glob, GlobBuilder};
 use protocol::path::Path;
@@ -38,6 +38,7 @@ pub struct Pattern {
     /// The text without the sign, a final slash and trailing blanks.
     pub(super) body: String,
     pub(super) is_directory_only: bool,
+    dialect: PatternDialect,
     ignores_case: bool,
     pub(super) glob: Glob,
 }
@@ -80,6 +81,7 @@ impl Pattern {
             is_rooted,
             body: body.into(),
             is_directory_only,
+            dialect,
             ignores_case,
             glob,
         }))
@@ -110,9 +112,7 @@ impl Pattern {
         }
         let Some(directory) = below_root(directory).to_str() else { return false };
         let mut prefix = String::new();
-        for letter in directory.chars().chain(['/']) {
-            push_literal(&mut prefix, letter, self.ignores_case);
-        }
+        push_text(&mut prefix, &format!("{directory}/"), self.dialect, self.ignores_case);
         let start = self.glob.glob().get(..prefix.len()).unwrap_or_default();
         start == prefix || self.ignores_case && start.to_lowercase() == prefix.to_lowercase()
     }
@@ -249,13 +249,37 @@ fn translate(body: &str, dialect: PatternDialect, ignores_case: bool) -> Result<
         tokens.push(token);
     }
     let mut glob = String::new();
+    let mut literal = String::new();
     for token in tokens {
         match token {
-            GlobToken::Literal(letter) => push_literal(&mut glob, letter, ignores_case),
-            GlobToken::Glob(text) => glob.push_str(&text),
+            GlobToken::Literal(letter) => literal.push(letter),
+            GlobToken::Glob(text) => {
+                push_text(&mut glob, &std::mem::take(&mut literal), dialect, ignores_case);
+                glob.push_str(&text);
+            }
         }
     }
+    push_text(&mut glob, &literal, dialect, ignores_case);
     Ok(glob)
+}
+
+/// Adds literal text. A name that a person has typed matches in both Unicode normalization forms, whereas git compares
+/// bytes.
+fn push_text(glob: &mut String, text: &str, dialect: PatternDialect, ignores_case: bool) {
+    for name in text.split_inclusive('/') {
+        let (name, slash) = name.strip_suffix('/').map_or((name, ""), |name| (name, "/"));
+        let mut forms = BTreeSet::from([name.to_owned()]);
+        if dialect == PatternDialect::Option {
+            forms.extend([name.nfc().collect(), name.nfd().collect()]);
+        }
+        let escape = |form: &String| {
+            let mut escaped = String::new();
+            form.chars().for_each(|letter| push_literal(&mut escaped, letter, ignores_case));
+            escaped
+        };
+        let alternatives = Vec::from_iter(forms.iter().map(escape)).join(",");
+        *glob += &if forms.len() > 1 { format!("{{{alternatives}}}{slash}") } else { alternatives + slash };
+    }
 }
 
 fn push_literal(glob: &mut String, letter: char, ignores_case: bool) {

@@ -36,9 +36,23 @@ pub fn starts_with_ignoring_case(path: &Path, prefix: &Path) -> bool {
     prefix.iter().all(|wanted| names.next().is_some_and(|name| eq_ignoring_case(name.as_bytes(), wanted.as_bytes())))
 }
 
-/// Whether `path` starts with `prefix`, exactly or in any case.
+/// The other Unicode normalization forms of a name. Keyboards type one, and macOS stores the other.
+pub fn other_forms(name: &Blob) -> impl Iterator<Item = Blob> {
+    let text = std::str::from_utf8(&name.0).ok().filter(|text| !text.is_ascii());
+    let forms = text.into_iter().flat_map(|text| [String::from_iter(text.nfc()), String::from_iter(text.nfd())]);
+    forms.map(|form| Blob(form.into())).filter(move |form| form != name)
+}
+
+/// Whether `path` starts with `prefix` in either Unicode normalization form, and optionally in any case.
 pub fn starts_with(path: &Path, prefix: &Path, ignores_case: bool) -> bool {
-    if ignores_case { starts_with_ignoring_case(path, prefix) } else { path.starts_with(prefix) }
+    if ignores_case {
+        return starts_with_ignoring_case(path, prefix);
+    }
+    let is_same = |one: &OsStr, other: &OsStr| {
+        one == other || one.to_str().zip(other.to_str()).is_some_and(|(one, other)| one.nfd().eq(other.nfd()))
+    };
+    let mut names = path.iter();
+    prefix.iter().all(|wanted| names.next().is_some_and(|name| is_same(name, wanted)))
 }
 
 /// An absolute path with each name as its directory lists it. Names that cannot be found stay as they are. Blocks.

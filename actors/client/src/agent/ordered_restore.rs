@@ -144,15 +144,14 @@ impl Client {
         let request =
             RestoreRequest { snapshot, path: Some(path), target, options, limits: ResourceLimits::of_agent() };
         let requests = state.split_request(request);
-        let shortage = SpaceCheck::new(self, &requests).await.shortage().await;
-        if let Some(shortage) = &shortage {
-            tracing::warn!(?shortage, "an ordered restore may not fit");
+        if let Some(shortage) = SpaceCheck::new(self, &requests).await.shortage().await {
+            return Err(OrderFailure(Cause::NOT_RESTORED, shortage));
         }
         let outcome = self.restore_all(requests, Arc::default(), cancel.clone()).await?;
         finished.run.files = outcome.files + outcome.others;
         finished.add_problems(&outcome.problems);
         if outcome.problems.count > 0 {
-            finished.fail(Cause::NOT_RESTORED, shortage.as_deref().unwrap_or("some files could not be restored"));
+            finished.fail(Cause::NOT_RESTORED, "some files could not be restored");
         } else if outcome.flaws.count > 0 || cautions.iter().any(SnapshotCaution::is_incomplete) {
             // The advice for `NOT_RESTORED` is about the target directory, which is not at fault here.
             finished.add_problems(&outcome.flaws);

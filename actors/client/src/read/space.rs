@@ -1,6 +1,6 @@
 //! The check that every restore makes before it writes: whether its files fit on the disks of its target.
 //!
-//! The result is a warning and never a refusal, because a file system that compresses holds more than it reports.
+//! A user can override its refusal, because a file system that compresses holds more than it reports.
 
 use control::units::{SizeRounding, rounded_size};
 use repo::{CancellationToken, DiskNeed, RestoreListener, SpaceNeeds, SpacePrecision};

@@ -141,7 +141,14 @@ impl FolderSearch<'_, '_> {
             }
         }
         if layers.is_empty() {
-            layers.push(StateLayer::of_folder(self.selected.clone(), self.folder));
+            let spelled = async {
+                let view = view_of(reader, self.selected).await?;
+                repo::stored_spelling(&view, &view.open_snapshot(self.selected.commit.object).await?, self.folder).await
+            };
+            let may_differ =
+                protocol::path::is_windows(self.folder) || !self.folder.as_os_str().as_encoded_bytes().is_ascii();
+            let spelled = if may_differ { Box::pin(spelled).await.ok() } else { None };
+            layers.push(StateLayer::of_folder(self.selected.clone(), spelled.as_deref().unwrap_or(self.folder)));
         }
         layers.sort_by_key(|layer| layer.record.id != self.selected.id);
 

@@ -178,6 +178,8 @@ pub struct RestoreOptions {
     pub lets_all_enter_target: bool,
     /// Whether the entries that the snapshot lacks will be deleted, for which the target must be the intended one.
     pub is_followed_by_deletion: bool,
+    /// The paths in the target that a dry run takes for free, because the deletion would set them aside first.
+    pub freed_paths: std::collections::BTreeSet<PathBuf>,
 }
 
 /// The source, target and settings of a restore.

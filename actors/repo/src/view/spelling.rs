@@ -41,9 +41,9 @@ pub async fn find_ignoring_case(
     Ok(unambiguous)
 }
 
-/// A path as a snapshot spells it, or unchanged if the snapshot lacks it. Only Windows paths can differ.
+/// A path as a snapshot spells it, or unchanged if the snapshot lacks it. Only Windows paths and accents can differ.
 pub async fn stored_spelling(view: &SnapshotView, snapshot: &Snapshot, typed: &Path) -> Result<PathBuf, RepoError> {
-    if !path::is_windows(typed) {
+    if !path::is_windows(typed) && typed.as_os_str().as_encoded_bytes().is_ascii() {
         return Ok(typed.to_path_buf());
     }
     let mut spelled = PathBuf::from("/");

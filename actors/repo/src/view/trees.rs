@@ -361,6 +361,11 @@ impl TreeReader {
         let mut deepest_entry = None;
         for name in path {
             let mut entry = self.find_name(directory.clone(), name).await?;
+            for form in crate::spelling::other_forms(name) {
+                if entry.is_none() {
+                    entry = self.find_name(directory.clone(), &form).await?;
+                }
+            }
             // A path that starts with a Windows drive may be typed in any case.
             if entry.is_none() && crate::paths::drive_directory(&path[0].0).is_some() {
                 let names = std::slice::from_ref(name);

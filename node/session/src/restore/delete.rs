@@ -85,6 +85,17 @@ impl RestoreDeletion {
         Ok(whole)
     }
 
+    /// Frees the names at which the snapshot has another kind of entry. A dry run only takes them for free.
+    pub async fn clear_way(&self, requests: &mut [RestoreRequest]) -> Result<(), CliError> {
+        if requests.iter().all(|request| request.options.dry_run.is_none()) {
+            return Ok(self.plan.set_obstacles_aside(&self.context).await?);
+        }
+        for request in requests {
+            request.options.freed_paths = self.plan.obstacles();
+        }
+        Ok(())
+    }
+
     /// Lists the paths that would be deleted, and those that would be spared. Stale journals that would be deleted are
     /// taken out of the restore's problems.
     pub fn preview(self, restored: &mut RestoreOutcome, output: CommandOutput) -> DeletionReport {

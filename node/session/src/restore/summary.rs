@@ -243,7 +243,8 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
     if outcome.owners_mistaken > 0 {
         notes.push(format!(
             "The snapshot has {} unknown on this machine, where other users or groups have the same numeric ids. \
-             Those now own the files, without setuid and setgid bits and without the permissions of those groups.",
+             The files of such users now belong to root, and such groups have no permissions. To keep the numeric \
+             ids instead, use --numeric-owners.",
             human::counted(outcome.owners_mistaken, "owner")
         ));
     }

@@ -12,7 +12,7 @@ use protocol::{
 use repo::{CancellationToken, DataDirGuard, OverwritePolicy, RestoreAction, RestoreListener, RunProgress};
 
 use crate::{
-    error::CliError,
+    error::{CliError, ErrorCode},
     options::args::DataArgs,
     selection::{CautionLevel, CautionWording},
     terminal::{
@@ -77,6 +77,14 @@ pub async fn original_directory<'a>(
 ) -> &'a Path {
     // The restore reports a path that cannot be read.
     if let Ok(Some(_)) = reader.file_at(snapshot, path).await { path.parent().unwrap_or(path) } else { path }
+}
+
+/// The refusal for the text of [`actors_client::SpaceCheck::shortage`].
+pub fn shortage_error(shortage: &str) -> CliError {
+    CliError::new(ErrorCode::NoRoom, "nothing was restored, because the files do not fit").hint(format!(
+        "{} Free some space, or restore less. If that disk compresses files, add --ignore-space to the command.",
+        escape_controls(shortage)
+    ))
 }
 
 /// The warning for the text of [`actors_client::SpaceCheck::shortage`].

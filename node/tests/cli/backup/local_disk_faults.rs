@@ -129,7 +129,10 @@ fn restore_to_a_full_disk_keeps_the_files_that_fit_and_reports_the_others() {
     let (fleet, _) = backed_up();
     let target = fleet.path("target");
     let _disk = SmallDisk::mount(target.clone(), "1m");
-    let done = fleet.client("c", &["restore", "latest", target.to_str().unwrap()]);
+    let restore = ["restore", "latest", target.to_str().unwrap(), "--ignore-space"];
+    fleet.client("c", &restore[..3]).fails(1, "no_room", &["is too small", "--ignore-space"]);
+    assert_eq!(fs::read_dir(&target).unwrap().count(), 0);
+    let done = fleet.client("c", &restore);
     assert_eq!(done.code, 3, "{done:?}");
     let said = done.json().to_string();
     assert!(said.contains("large") && said.contains("No space left"), "{said}");
@@ -152,7 +155,8 @@ fn holes_hard_links_and_existing_files_need_no_space() {
     let _disk = SmallDisk::mount(fleet.path("target"), "1m");
     let is_too_small = |target: &str, options: &[&str]| {
         let done = fleet.client("c", &[&["restore", "latest", &fleet.file(target)], options].concat());
-        done.well().to_string().contains("is too small")
+        assert_eq!(done.code, i32::from(done.stdout.contains("is too small")), "{done:?}");
+        done.code == 1
     };
     assert!(!is_too_small("target/first", &[]));
     assert!(!is_too_small("target/first", &["--overwrite", "always"]));

@@ -18,5 +18,6 @@ pub mod other_machines;
 mod overlapping_jobs;
 pub mod own_files;
 mod refusals;
+mod rollbacks;
 pub mod targets;
 pub mod warnings;

@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use actors_client::SpaceCheck;
 use askama::Template;
 use axum::{
     extract::Query,
@@ -11,7 +10,6 @@ use axum::{
 };
 use control::snapshots::SnapshotCaution;
 use node_host::{human, text::safe_path};
-use node_session::restore::target::shortage_warning;
 use protocol::path::{OsStrExt as _, Path};
 use repo::{CancellationToken, RestoreAction, RestoreListener};
 
@@ -148,8 +146,7 @@ impl ConfirmRestorePage {
         let dry_run_result = if in_place { Box::pin(dry_run(state, plan)).await } else { Ok(DryRunChanges::default()) };
         let SnapshotItem { moment, snapshot, path, .. } = item;
         let mut frame = state.frame_of_item(item).await?;
-        let space = SpaceCheck::new(&mut **state.catalog.lock_reader().await?, &plan.requests).await;
-        frame.notices.extend(space.shortage().await.map(|text| display::caution_notice(shortage_warning(&text), None)));
+        let dry_run_result = plan.check_space(state).await.and(dry_run_result);
         if dry_run_result.as_ref().is_ok_and(|changes| changes.has_withheld) {
             frame.notices.extend(display::caution_notices(&[SnapshotCaution::Withheld], None));
         }

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use actors_client::{ResourceLimits, RestoreRequest};
+use actors_client::{ResourceLimits, RestoreRequest, SpaceCheck};
 use control::snapshots::SnapshotCaution;
 use env::run_blocking;
 use node_host::{human, os, text::safe_path};
-use node_session::command;
+use node_session::{command, restore::target::shortage_error};
 use protocol::path::{Path, PathBuf, from_host, is_windows, to_host};
 use repo::{OverwritePolicy, RestoreOptions};
 
@@ -70,6 +70,12 @@ impl PlannedRestore {
         let has_all_layers =
             !item.tree.cautions.iter().any(|caution| matches!(caution, SnapshotCaution::PartUnreadable(_)));
         Ok(Self { requests: item.state.split_request(request), has_all_layers, destination, unwritable, command })
+    }
+
+    /// Fails if the files do not fit.
+    pub(super) async fn check_space(&self, state: &RestorePagesState) -> Result<(), PageError> {
+        let space = SpaceCheck::new(&mut **state.catalog.lock_reader().await?, &self.requests).await;
+        space.shortage().await.map_or(Ok(()), |shortage| Err(shortage_error(&shortage).into()))
     }
 }
 

@@ -199,6 +199,8 @@ pub(super) async fn start(
         && let Some(preview) = confirm::preview_if_changed(&state, &page, &item, &plan, &address.replaced).await?
     {
         return Ok(preview);
+    } else if !address.in_place {
+        plan.check_space(&state).await?;
     }
     let frame = state.frame_of(&item.tree, Some(&item.path)).await?;
     let run = state.runs.register(&item, &plan, frame.notices)?;

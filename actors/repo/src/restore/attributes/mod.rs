@@ -8,4 +8,5 @@ pub(super) mod accounts;
 pub(super) mod owners;
 pub(super) mod parents;
 pub(super) mod platform;
+pub(super) mod privacy;
 pub(super) mod privileges;

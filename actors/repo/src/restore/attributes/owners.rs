@@ -1,8 +1,9 @@
 //! Maps file owners to local ids, because user and group names may have other numbers than on the machine that was
 //! backed up.
 //!
-//! Invariant: no name maps an id to or from root. If a stored owner has no local account and its files go to another
-//! account, they lose the corresponding setuid or setgid bit. The permissions of such a group are dropped too.
+//! Invariant: no name maps an id to or from root. If a stored owner has no local account and its id is that of another
+//! one, that account gains nothing: the user's files go to root without their setuid bits, and the group's permissions
+//! are dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -130,16 +131,21 @@ impl OwnerMapping {
         let loses_access = |acl_group: Option<u32>| acl_group.map_or(owning_group_loses_access, is_conflicting);
         attributes.mode = narrow_groups(attributes.mode, &mut entry.xattrs, loses_access);
 
-        attributes.uid = self.users.local_id(attributes.uid);
+        attributes.uid = self.local_user(attributes.uid);
         // A process without root's privileges may belong to the conflicting group, and must not assign it.
         attributes.gid =
             if has_conflicting_group && !self.keeps_ids { NO_GROUP } else { self.groups.local_id(attributes.gid) };
         for list in entry.xattrs.iter_mut().filter(|xattr| is_access_list(xattr)) {
             for (is_user, id) in named_acl_entries(&mut list.value.0) {
-                let mapping = if is_user { &self.users } else { &self.groups };
-                *id = mapping.local_id(u32::from_le_bytes(*id)).to_le_bytes();
+                let stored = u32::from_le_bytes(*id);
+                *id = if is_user { self.local_user(stored) } else { self.groups.local_id(stored) }.to_le_bytes();
             }
         }
+    }
+
+    fn local_user(&self, id: u32) -> u32 {
+        let is_of_stranger = self.users.conflicting.contains(&id) && !self.users.renumbered.contains_key(&id);
+        if is_of_stranger { 0 } else { self.users.local_id(id) }
     }
 
     /// The number of users and groups with a different local id.
@@ -207,6 +213,6 @@ mod tests {
         assert_eq!(entry.xattrs[0].value.0, list(1001));
         assert_eq!(entry.xattrs[1].value.0, list(1000));
         let EntryAttributes { uid, gid, mode, .. } = entry.attributes;
-        assert_eq!((uid, gid, mode), (1002, 1000, 0o2755), "another's program lends no rights");
+        assert_eq!((uid, gid, mode), (0, 1000, 0o2755), "another's program lends no rights");
     }
 }

@@ -117,6 +117,13 @@ struct DeletionFrame {
     will_be_removed: bool,
 }
 
+impl DeletionFrame {
+    /// Whether the snapshot has this name in the directory.
+    fn stores(&self, name: &OsStr) -> bool {
+        self.stored.as_ref().is_some_and(|stored| stored.entries.contains_key(name))
+    }
+}
+
 /// The walk through the target, which builds the plan.
 pub struct DeletionPlanner {
     files: Arc<dyn Files>,
@@ -337,12 +344,9 @@ impl DeletionPlanner {
     /// Decides whether a name in the target is deleted, entered, ignored, or spared: kept although the snapshot lacks
     /// it.
     fn decide_entry(&self, frame: &mut DeletionFrame, name: &OsStr) -> io::Result<DeletionDecision> {
-        let entry = match frame.stored.as_mut().and_then(|stored| stored.entries.get_mut(name)) {
-            // The snapshot has a non-directory of this name, which the restore deals with.
-            Some(None) => return Ok(DeletionDecision::Ignore),
-            Some(entry) => entry.take(),
-            None => None,
-        };
+        let stored = frame.stored.as_mut().and_then(|stored| stored.entries.get_mut(name)).map(Option::take);
+        let is_stored = stored.is_some();
+        let mut entry = stored.flatten();
 
         let relative = frame.relative.join(name);
         let valid_name = Name::new(name)?;
@@ -352,12 +356,20 @@ impl DeletionPlanner {
         let cached = frame.directory.stat_cached(valid_name)?;
         let is_dir = cached.kind == Kind::Directory;
         let (verdict, is_included) = self.scope.selector.evaluate(&relative, is_dir, rules.is_included);
-        if verdict == SelectionVerdict::Excluded || entry.is_some() && !is_dir {
+        let mut later_sources = self.scope.sources.range::<Path, _>((Bound::Included(&*path), Bound::Unbounded));
+        let leads_to_source = entry.is_some() && later_sources.next().is_some_and(|source| source.starts_with(&path));
+        // The restore replaces neither a directory with anything else, nor a link with a directory.
+        let is_obstacle = is_stored
+            && (if entry.is_some() { cached.kind == Kind::Symlink } else { is_dir })
+            && (rules.source.is_some() && !leads_to_source && !self.scope.may_keep_existing)
+            && [verdict, self.scope.selector.evaluate(&relative, !is_dir, rules.is_included).0]
+                == [SelectionVerdict::Selected; 2];
+        if is_obstacle {
+            entry = None;
+        } else if verdict == SelectionVerdict::Excluded || is_stored && !(entry.is_some() && is_dir) {
             return Ok(DeletionDecision::Ignore);
         }
 
-        let mut later_sources = self.scope.sources.range::<Path, _>((Bound::Included(&*path), Bound::Unbounded));
-        let leads_to_source = entry.is_some() && later_sources.next().is_some_and(|source| source.starts_with(&path));
         let is_mount = is_dir && cached.device != rules.device || self.scope.mount_points.contains(&relative);
         if is_mount && !leads_to_source {
             return Ok(DeletionDecision::Spare(OTHER_FILE_SYSTEM.into()));
@@ -427,7 +439,7 @@ impl DeletionPlanner {
     fn is_journal_of_kept_database(&self, frame: &DeletionFrame, relative: &Path) -> bool {
         let Some(path) = journals::database_of(relative) else { return false };
         let name = path.file_name().unwrap_or_default();
-        let is_stored = frame.stored.as_ref().is_some_and(|stored| stored.entries.contains_key(name));
+        let is_stored = frame.stores(name);
         let is_selected =
             || self.scope.selector.evaluate(&path, false, frame.inherited.is_included).0 == SelectionVerdict::Selected;
         let is_restored = is_stored && !self.scope.may_keep_existing && is_selected();
@@ -456,6 +468,7 @@ impl DeletionPlanner {
                 // The names are sorted, so only a prefix of this one can be a database whose journals still follow.
                 frame.removed_files.retain(|removed| name.as_bytes().starts_with(removed.as_bytes()));
                 frame.removed_files.push(name.clone());
+                self.plan.obstacles.extend(frame.stores(&name).then(|| frame.relative.join(&name)));
                 self.plan.steps.push(DeletionStep::Remove(name, fingerprint));
             }
             Ok(DeletionDecision::Spare(reason)) => {
@@ -493,6 +506,9 @@ impl DeletionPlanner {
         }
         let Some(parent) = self.stack.last_mut() else { return };
         parent.will_be_removed &= frame.will_be_removed;
+        if frame.will_be_removed && parent.stores(frame.relative.file_name().unwrap_or_default()) {
+            self.plan.obstacles.insert(frame.relative);
+        }
         if !frame.will_be_removed && self.plan.steps.len() == frame.steps_before + 1 {
             // Nothing is deleted in it, so its only step, `Enter`, is dropped.
             self.plan.steps.pop();

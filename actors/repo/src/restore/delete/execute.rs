@@ -6,7 +6,7 @@ use env::{
     Files,
     files::{Attributes, Directory, Kind, Metadata, Name},
 };
-use protocol::path::{OsStr, PathBuf};
+use protocol::path::{OsStr, OsString, PathBuf};
 use tokio_util::sync::CancellationToken;
 
 use super::{DeletionPlan, DeletionStep, FileFingerprint};
@@ -14,7 +14,10 @@ use crate::{
     context::RepoContext,
     error::RepoError,
     problems::FileProblems,
-    restore::{RestoreOutcome, target::read_only::TemporarilyWritable},
+    restore::{
+        RestoreOutcome,
+        target::{destination, read_only::TemporarilyWritable},
+    },
 };
 
 /// The totals of a deletion.
@@ -36,6 +39,21 @@ impl DeletionOutcome {
 }
 
 impl DeletionPlan {
+    /// Renames the planned paths whose names the restore needs. Like the others, they are deleted only after it.
+    pub async fn set_obstacles_aside(&self, context: &RepoContext) -> Result<(), RepoError> {
+        for relative in &self.obstacles {
+            let (files, target, relative) = (context.files.clone(), self.target.clone(), relative.clone());
+            let failure =
+                RepoError::invalid(format!("cannot rename {}, which is in the way", target.join(&relative).display()));
+            let rename = move || {
+                let (parent, name) = destination::open_parent_below(files.directory(&target)?, &relative)?;
+                parent.rename_new(name, Name::last_of(&destination::replaced_path(&relative))?)
+            };
+            context.run_blocking(rename).await.map_err(|error| failure.because(error))?;
+        }
+        Ok(())
+    }
+
     /// Deletes the planned paths. Returns `None`, and deletes nothing, if the restore had errors: an extra file may
     /// then be the only good copy.
     #[env::boxed]
@@ -62,7 +80,12 @@ impl DeletionPlan {
         let open_or_report = |opened, identity, path: &PathBuf, problems: &mut FileProblems| {
             DeletionDirectory::new(opened, identity).inspect_err(|error| problems.add(path, error.to_string())).ok()
         };
-        let mut path = self.target;
+        let mut path = self.target.clone();
+        let current_name = |parent: &PathBuf, name: OsString| {
+            let relative = crate::paths::relative_to(parent, &self.target).join(&name);
+            let aside = self.obstacles.contains(&relative).then(|| destination::replaced_path(&relative));
+            aside.and_then(|aside| aside.file_name().map(OsStr::to_owned)).unwrap_or(name)
+        };
         // A directory that could not be opened is `None`, and the steps in it are skipped.
         let mut stack =
             vec![open_or_report(files.directory(&path), self.target_identity, &path, &mut outcome.problems)];
@@ -74,6 +97,7 @@ impl DeletionPlan {
             // `file` is the fingerprint that a file must still have, or `None` for a directory.
             let (name, file) = match step {
                 DeletionStep::Enter(name, identity) => {
+                    let name = current_name(&path, name);
                     path.push(&name);
                     let parent = stack.last().and_then(Option::as_ref);
                     let opened = parent.map(|parent| parent.directory.directory(Name::new(&name)?));
@@ -81,7 +105,7 @@ impl DeletionPlan {
                         .push(opened.and_then(|opened| open_or_report(opened, identity, &path, &mut outcome.problems)));
                     continue;
                 }
-                DeletionStep::Remove(name, file) => (name, Some(file)),
+                DeletionStep::Remove(name, file) => (current_name(&path, name), Some(file)),
                 DeletionStep::Leave { remove } => {
                     let was_open = stack.pop().flatten().is_some();
                     let name = path.file_name().map(OsStr::to_owned);

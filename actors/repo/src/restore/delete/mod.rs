@@ -34,7 +34,7 @@ use self::{
 use super::{
     DataDirGuard, RestoreOutcome, RestoreRun,
     attributes::platform::RestorePlatforms,
-    plan::{respell_windows_paths, select::RestoreSelector},
+    plan::{respell_paths, select::RestoreSelector},
 };
 use crate::{
     backup::{BackupRules, rule_replay::RuleReplay},
@@ -66,6 +66,8 @@ pub struct DeletionPlan {
     target_identity: (u64, u64),
     /// A depth-first walk from the target.
     steps: Vec<DeletionStep>,
+    /// The paths among them, relative to the target, at which the snapshot has another kind of entry.
+    obstacles: BTreeSet<PathBuf>,
     /// The number of paths that are kept although the snapshot lacks them. A directory counts as one.
     pub spared_count: u64,
     /// The first of those paths, each with the reason.
@@ -114,9 +116,15 @@ impl DeletionPlan {
     /// Adds the plan of another layer for the same target.
     pub fn append(&mut self, other: Self) {
         self.steps.extend(other.steps);
+        self.obstacles.extend(other.obstacles);
         self.spared_count += other.spared_count;
         self.spared_paths.extend(other.spared_paths);
         self.problems.merge(other.problems);
+    }
+
+    /// The paths that [`Self::set_obstacles_aside`] frees, as the restore spells them.
+    pub fn obstacles(&self) -> BTreeSet<PathBuf> {
+        self.obstacles.iter().map(|relative| self.typed_target.join(relative)).collect()
     }
 
     /// Calls `visit` with each path to be deleted and whether it is a directory, a directory after its contents.
@@ -203,7 +211,7 @@ async fn build_plan(
         ));
     }
 
-    Box::pin(respell_windows_paths(&view, &snapshot, &mut run)).await?;
+    Box::pin(respell_paths(&view, &snapshot, &mut run)).await?;
     let typed_target = run.target.clone();
     if system.ignores_case() {
         // The guards compare the target's path with paths of the snapshot.
@@ -239,6 +247,9 @@ async fn build_plan(
         let data_dirs = DataDirGuard::new(&*files, &data_dirs);
         data_dirs.check_target(&*files, &target)?;
         own_directories::refuse_own_directory(&*files, &target)?;
+        target::refuse_link(&*files, &target, &scope_start, |path| {
+            sources.iter().any(|source| path.starts_with(source))
+        })?;
         let is_in_mount_table = mount_points.contains(Path::new(""));
         stored_mounts.check_target(&*files, &target, is_in_mount_table, &counterparts)?;
         let backup_rules = RuleReplay::new(&*files, sources.iter(), &rules)?;

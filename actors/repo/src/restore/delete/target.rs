@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use env::{Files, files::Directory};
+use env::{
+    Files,
+    files::{Directory, Kind},
+};
 use patterns::below_root;
 use protocol::path::{OsStr, Path, PathBuf};
 
@@ -48,6 +51,28 @@ pub fn refuse_parent(
         }
     }
     Ok(())
+}
+
+/// Refuses a target that leads elsewhere, because a backed-up directory at or above it has become a symbolic link.
+pub fn refuse_link(
+    files: &dyn Files,
+    target: &Path,
+    start: &Path,
+    is_in_source: impl Fn(&Path) -> bool,
+) -> Result<(), RepoError> {
+    let pairs = target.ancestors().zip(start.ancestors());
+    let mut same = pairs.take_while(|(found, stored)| found.file_name() == stored.file_name() && is_in_source(stored));
+    let Some((link, _)) = same.find(|(found, _)| files.stat(found).is_ok_and(|found| found.kind == Kind::Symlink))
+    else {
+        return Ok(());
+    };
+    Err(RepoError::invalid(format!(
+        "--delete cannot be used in {}, because {} is now a symbolic link. Nothing was changed. To get the directory \
+         back, remove the link. To restore and delete in {}, give that as the destination",
+        target.display(),
+        link.display(),
+        resolve_links(files, target).display()
+    )))
 }
 
 /// The path of a directory without symbolic links.

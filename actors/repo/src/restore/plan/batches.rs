@@ -24,6 +24,7 @@ use crate::{
         OverwritePolicy,
         attributes::{
             owners::OwnerMapping,
+            privacy,
             privileges::{RestoreRights, SkippedAttributes},
         },
         device::is_device_path,
@@ -66,6 +67,8 @@ pub struct BatchWalker {
     /// The file that the last batch did not finish.
     unfinished_file: Option<UnbatchedFile>,
     hard_links: HardLinks,
+    /// Whether the entries directly in the target are left to their owners alone.
+    pub makes_outermost_private: bool,
 }
 
 struct SelectedDirectory {
@@ -127,6 +130,7 @@ impl BatchWalker {
             directories: levels,
             unfinished_file: None,
             hard_links: links,
+            makes_outermost_private: false,
         }
     }
 
@@ -219,10 +223,18 @@ impl BatchWalker {
         }
     }
 
+    /// Gives an entry the owner and the permissions that it gets at `path`.
+    fn adapt(&self, path: &Path, entry: &mut Entry) {
+        self.owners.map_to_local(entry);
+        if self.makes_outermost_private && path.parent() == Some(&self.target) {
+            privacy::make_private(entry);
+        }
+    }
+
     /// Pushes a directory on the stack, or skips it if it is not selected. A directory that may only lead to selected
     /// entries is not emitted until one is found.
     fn enter_directory(&mut self, builder: &mut BatchBuilder, path: PathBuf, mut entry: Entry) {
-        self.owners.map_to_local(&mut entry);
+        self.adapt(&path, &mut entry);
         let is_parent_included = self.directories.last().is_some_and(|frame| frame.is_included);
         let relative_path = path.strip_prefix(&self.target).unwrap_or(&path);
         let is_dir = true;
@@ -324,7 +336,7 @@ impl BatchWalker {
 
         let flags = entry.flags_on(platform.target);
         let link_kind = entry.windows_metadata().link;
-        self.owners.map_to_local(&mut entry);
+        self.adapt(&path, &mut entry);
         let kind = match restorable_kind(&entry.what) {
             Some(kind) if entry.check_critical().is_ok() => kind,
             _ => {

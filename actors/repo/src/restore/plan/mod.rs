@@ -30,6 +30,7 @@ use super::{
         owners::OwnerMapping,
         parents,
         platform::RestorePlatforms,
+        privacy::{self, Exposure},
         privileges::{RestoreRights, SkippedAttributes},
     },
     outcome::cloud_only::CloudOnlyItems,
@@ -69,7 +70,7 @@ pub async fn set_up_and_restore(
     }
     let context = view.context.clone();
     let snapshot = view.open_snapshot(run.snapshot).await?;
-    Box::pin(respell_windows_paths(&view, &snapshot, &mut run)).await?;
+    Box::pin(respell_paths(&view, &snapshot, &mut run)).await?;
     selector.select_paths(&run.options.selection);
     let start_entry = find_start_entry(&view, &snapshot, &run).await?;
     let is_single_file =
@@ -131,11 +132,15 @@ pub async fn set_up_and_restore(
     if prepared.rights.is_root {
         writer.outcome.ids_kept = unused_mapping.renumbered_count() + unused_mapping.conflicting_count();
     }
+    let mut exposure = Exposure::default();
+    if platform.has_owners() && prepared.rights.target_stores_modes {
+        exposure = Exposure::find(&view, &snapshot, &run, &owners, prepared.rights.own_ids.0).await?;
+    }
     let planner = BatchPlanner::new(
         &context,
         view.trees,
         &run,
-        (selector, owners),
+        (selector, owners, exposure),
         &prepared,
         start_entry,
         &snapshot,
@@ -166,12 +171,8 @@ pub async fn set_up_and_restore(
     Ok(Box::pin(journals::report_stale(&context, &snapshot, &run, is_single_file, outcome)).await)
 }
 
-/// Gives the run's Windows paths the case that they have in the snapshot, because a user may type them in any case.
-pub async fn respell_windows_paths(
-    view: &SnapshotView,
-    snapshot: &Snapshot,
-    run: &mut RestoreRun,
-) -> Result<(), RepoError> {
+/// Spells the run's paths as the snapshot does. A user may type another Unicode form, and on Windows another case.
+pub async fn respell_paths(view: &SnapshotView, snapshot: &Snapshot, run: &mut RestoreRun) -> Result<(), RepoError> {
     if let Some(path) = &mut run.path {
         *path = spelling::stored_spelling(view, snapshot, path).await?;
     }
@@ -179,8 +180,8 @@ pub async fn respell_windows_paths(
     let selection = &mut run.options.selection;
     for selected in selection.paths.iter_mut().chain(&mut selection.except) {
         let typed = start.join(&*selected);
-        if protocol::path::is_windows(&typed) {
-            let stored = spelling::stored_spelling(view, snapshot, &typed).await?;
+        let stored = spelling::stored_spelling(view, snapshot, &typed).await?;
+        if stored != typed {
             *selected = stored.strip_prefix(start).unwrap_or(&stored).to_path_buf();
         }
     }
@@ -254,7 +255,7 @@ impl BatchPlanner {
         context: &RepoContext,
         trees: TreeReader,
         run: &RestoreRun,
-        (selector, owners): (RestoreSelector, OwnerMapping),
+        (selector, owners, exposure): (RestoreSelector, OwnerMapping, Exposure),
         prepared: &PreparedTarget,
         start_entry: Option<Entry>,
         snapshot: &Snapshot,
@@ -281,6 +282,9 @@ impl BatchPlanner {
             Some(mut entry) => match entry.what.clone() {
                 EntryContent::Directory { content } => {
                     owners.map_to_local(&mut entry);
+                    if exposure.of_target.is_some() {
+                        privacy::make_private(&mut entry);
+                    }
                     let walk = SnapshotWalk::new(target.clone(), content.clone());
                     let flags = entry.flags_on(rights.platform.target);
                     let mut skipped = SkippedAttributes::default();
@@ -308,14 +312,19 @@ impl BatchPlanner {
         };
 
         let sets_target_mode = kept_attributes.is_none() && matches!(start, WalkStart::Directory(_, Some(_)));
-        let listener = options.dry_run.clone();
+        let protector = if sets_target_mode { &exposure.of_target } else { &exposure.of_entries };
+        if let Some(protector) = protector {
+            progress.warn(format!(
+                "{} was private and the destination is not, so only their owners can reach the restored files.",
+                protector.display()
+            ));
+        }
         let survey = TargetSurvey::new(
             target.clone(),
             (kept_attributes, is_given_away),
             prepared,
             context.keys.clone(),
-            options.overwrite,
-            listener,
+            options,
             progress.clone(),
         );
         let dry_run = options.dry_run.clone().map(|listener| DryRunReporter {
@@ -324,17 +333,19 @@ impl BatchPlanner {
             overwrite: options.overwrite,
             is_reported: false,
         });
+        let mut walker = BatchWalker::new(
+            context.clone(),
+            target.clone(),
+            prepared.directory.clone(),
+            options.overwrite,
+            rights,
+            (selector, owners),
+            start,
+            device_images(snapshot, run),
+        );
+        walker.makes_outermost_private = !sets_target_mode && protector.is_some();
         Ok(Self {
-            walker: BatchWalker::new(
-                context.clone(),
-                target.clone(),
-                prepared.directory.clone(),
-                options.overwrite,
-                rights,
-                (selector, owners),
-                start,
-                device_images(snapshot, run),
-            ),
+            walker,
             context: context.clone(),
             trees,
             survey: Some(survey),

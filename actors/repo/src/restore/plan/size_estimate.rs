@@ -48,7 +48,7 @@ pub async fn restore_size(view: SnapshotView, mut run: RestoreRun) -> Result<u64
         return Ok(snapshot.manifest.stats.bytes_source);
     }
 
-    Box::pin(plan::respell_windows_paths(&view, &snapshot, &mut run)).await?;
+    Box::pin(plan::respell_paths(&view, &snapshot, &mut run)).await?;
     let selector = RestoreSelector::new(&run.options.selection, run.path.as_deref(), &run.target, ignores_case)?;
     let content = match view.require_entry(&snapshot, run.path.as_deref().unwrap_or(Path::new("/"))).await?.what {
         EntryContent::Directory { content } => content,

@@ -96,7 +96,7 @@ impl SpaceNeeds {
             return Ok(());
         }
 
-        Box::pin(plan::respell_windows_paths(view, &snapshot, &mut run)).await?;
+        Box::pin(plan::respell_paths(view, &snapshot, &mut run)).await?;
         let start = run.path.as_deref().unwrap_or(Path::new("/"));
         let start_entry = view.require_entry(&snapshot, start).await?;
         let EntryContent::Directory { content } = start_entry.what.clone() else {

@@ -10,7 +10,7 @@ mod directories;
 mod files;
 pub(super) mod journals;
 
-use std::{io, sync::Arc};
+use std::{collections::BTreeSet, io, sync::Arc};
 
 use env::files::{Attributes, Directory, Kind, LinkKind, Metadata};
 use protocol::{
@@ -21,7 +21,7 @@ use protocol::{
 pub use self::continuation::{ContinuedRestore, is_same_time};
 use self::journals::JournalTracker;
 use super::{
-    OverwritePolicy, RestoreAction, RestoreListener, RestoreOutcome,
+    OverwritePolicy, RestoreAction, RestoreListener, RestoreOptions, RestoreOutcome,
     attributes::privileges::RestoreRights,
     plan::hard_links::LinkSource,
     steps::{FollowUpStep, PlannedHardLink, RestoreBatch, RestoreStep, TargetState, WalkedBatch},
@@ -44,6 +44,7 @@ pub struct TargetSurvey {
     data_dir_guard: DataDirGuard,
     /// Set in a dry run.
     dry_run: Option<RestoreListener>,
+    freed_paths: BTreeSet<PathBuf>,
     progress: Arc<RunProgress>,
     /// The stack of entered directories, starting with the target.
     stack: Vec<SurveyFrame>,
@@ -91,8 +92,7 @@ impl TargetSurvey {
         (kept, is_given_away): (Option<KeptAttributes>, bool),
         prepared: &PreparedTarget,
         keys: Arc<RepoKeys>,
-        overwrite: OverwritePolicy,
-        dry_run: Option<RestoreListener>,
+        options: &RestoreOptions,
         progress: Arc<RunProgress>,
     ) -> Self {
         let state = match &prepared.directory {
@@ -103,9 +103,10 @@ impl TargetSurvey {
         Self {
             rights: prepared.rights,
             keys,
-            overwrite,
+            overwrite: options.overwrite,
             data_dir_guard: prepared.data_dir_guard.clone(),
-            dry_run,
+            dry_run: options.dry_run.clone(),
+            freed_paths: options.freed_paths.clone(),
             progress,
             stack: vec![SurveyFrame {
                 path: target,
@@ -196,6 +197,7 @@ impl TargetSurvey {
             |directory: &Arc<dyn Directory>| EntryDestination { directory: directory.clone(), path: path.into() };
         let destination = match self.stack.last().map(|frame| &frame.state) {
             None | Some(DirectoryState::Blocked) => return Ok(DestinationState::Blocked),
+            Some(_) if self.freed_paths.contains(path) => return Ok(DestinationState::Free(None)),
             Some(DirectoryState::Absent) => return Ok(DestinationState::Free(None)),
             Some(DirectoryState::Fresh(directory)) => return Ok(DestinationState::Free(Some(destination(directory)))),
             Some(DirectoryState::Existing(directory)) => destination(directory),
@@ -252,9 +254,11 @@ impl TargetSurvey {
             _ => Some(RestoreAction::Made),
         };
 
-        self.outcome.others += 1;
         if let Some(action) = action {
+            self.outcome.others += 1;
             self.report_if_dry_run(action, &path);
+        } else {
+            self.outcome.unchanged += 1;
         }
         None
     }
@@ -288,7 +292,7 @@ impl TargetSurvey {
                     return Ok(());
                 }
                 if is_same_special(&destination, &existing, what, wanted)? {
-                    self.outcome.others += 1;
+                    self.outcome.unchanged += 1;
                     return self.update_attributes(&destination, &existing, wanted, link_source);
                 }
                 (Some(destination), Some(existing.kind))

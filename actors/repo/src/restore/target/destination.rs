@@ -19,7 +19,6 @@ use crate::restore::attributes::privileges::RestoreRights;
 /// Longest name of most file systems, in bytes.
 const NAME_MAX: usize = 255;
 const TEMP_PREFIX: &str = ".nuthatch-restore-";
-const DAMAGED_SUFFIX: &str = ".nuthatch-damaged";
 const GROUP_OR_OTHERS_WRITE: u32 = 0o022;
 const GROUP_WRITES: u32 = 0o020;
 
@@ -149,13 +148,22 @@ fn temporary_path(path: &Path) -> PathBuf {
 
 /// The name under which a restore leaves the part of a file that it could read.
 pub fn damaged_copy_path(path: &Path) -> PathBuf {
+    with_suffix(path, ".nuthatch-damaged")
+}
+
+/// The name under which an entry that was in the way waits for its deletion.
+pub fn replaced_path(path: &Path) -> PathBuf {
+    with_suffix(path, ".nuthatch-replaced")
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let name = path.file_name().unwrap_or_default();
-    if name.len() + DAMAGED_SUFFIX.len() > NAME_MAX {
-        return path.with_file_name(format!("{}{DAMAGED_SUFFIX}", short_hash(path)));
+    if name.len() + suffix.len() > NAME_MAX {
+        return path.with_file_name(format!("{}{suffix}", short_hash(path)));
     }
-    let mut damaged = OsString::from(name);
-    damaged.push(DAMAGED_SUFFIX);
-    path.with_file_name(damaged)
+    let mut longer = OsString::from(name);
+    longer.push(suffix);
+    path.with_file_name(longer)
 }
 
 /// Hashes a path to 16 hexadecimal digits.
@@ -304,7 +312,7 @@ mod tests {
             assert_eq!(path.parent(), Some(Path::new("/a")));
             assert!(path.file_name().unwrap().len() <= NAME_MAX);
         }
-        assert!(damaged_copy_path(&long).to_string_lossy().ends_with(DAMAGED_SUFFIX));
+        assert!(damaged_copy_path(&long).to_string_lossy().ends_with(".nuthatch-damaged"));
         assert_ne!(temporary_path("/a/b".as_ref()), temporary_path("/a/c".as_ref()));
     }
 }

@@ -210,7 +210,10 @@ impl TargetWriter {
             link.source.restored_entry().ok_or_else(|| io::Error::other("that file was not restored"))?;
         match existing {
             // It is linked already.
-            Some(existing) if InodeIdentity::of(&existing) == identity => {}
+            Some(existing) if InodeIdentity::of(&existing) == identity => {
+                self.outcome.unchanged += 1;
+                return Ok(());
+            }
             Some(existing) if existing.kind == Kind::Directory && !destination.is_empty_directory()? => {
                 return Err(destination::explain_non_empty_directory(io::ErrorKind::DirectoryNotEmpty.into()));
             }

@@ -177,8 +177,7 @@ impl RecoverArgs {
             data_dirs: target::data_dirs(&self.data),
             trust_directories: self.trust_directories,
             lets_all_enter_target: true,
-            is_followed_by_deletion: false,
-            dry_run: None,
+            ..RestoreOptions::default()
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Restores files into a directory, and carries out `--delete`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use actors_client::{RestoreRequest, SnapshotReader, SpaceCheck, snapshots::FolderState};
 use control::snapshots::{Moment, SnapshotCaution};
@@ -60,7 +60,8 @@ pub(super) async fn restore(
     let requests = state.split_request(request);
     let deletion = RestoreDeletion::plan(reader, &requests, output).await?;
     let resume = resume_advice(args, &state);
-    let (mut outcome, seconds, progress) = run_restore(session, reader, args, requests, &resume, output).await?;
+    let (mut outcome, seconds, progress) =
+        run_restore(session, reader, args, requests, deletion.as_ref(), &resume, output).await?;
     drop(locked_reader);
     if !args.include.is_empty() && outcome.is_empty() && outcome.directories == 0 && state.layers.len() > 1 {
         return Err(CliError::not_found("nothing was restored: --include selects nothing in these snapshots"));
@@ -124,6 +125,7 @@ async fn run_restore(
     reader: &mut dyn SnapshotReader,
     args: &RestoreArgs,
     mut requests: Vec<RestoreRequest>,
+    deletion: Option<&RestoreDeletion>,
     resume: &str,
     output: CommandOutput,
 ) -> Result<(RestoreOutcome, f64, Arc<RunProgress>), CliError> {
@@ -146,7 +148,13 @@ async fn run_restore(
         }
     }
     if let Some(shortage) = SpaceCheck::new(reader, &requests).await.shortage().await {
+        if !args.ignore_space {
+            return Err(target::shortage_error(&shortage));
+        }
         session.cautions.show_worded(target::shortage_warning(&shortage));
+    }
+    if let Some(deletion) = deletion {
+        deletion.clear_way(&mut requests).await?;
     }
     let progress = Arc::new(RunProgress::default());
     let cancel = CancellationToken::new();
@@ -187,12 +195,10 @@ fn restore_options(args: &RestoreArgs, output: CommandOutput) -> RestoreOptions 
             ..RestoreSelection::default()
         },
         numeric_owners: args.numeric_owners,
-        keeps_local_accounts: false,
-        substitute_owners: BTreeMap::new(),
         data_dirs: target::data_dirs(&args.read.data),
         trust_directories: args.trust_directories,
-        lets_all_enter_target: false,
         is_followed_by_deletion: args.delete,
         dry_run: args.dry_run.then(|| RestoreListener::new(move |action, path| print_planned(action, path, output))),
+        ..RestoreOptions::default()
     }
 }

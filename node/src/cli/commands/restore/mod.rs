@@ -89,6 +89,9 @@ pub struct RestoreArgs {
     /// user could have swapped them. Use it only if nobody else is working in DEST.
     #[arg(long)]
     trust_directories: bool,
+    /// Restore although the files do not seem to fit, as on a disk that compresses them.
+    #[arg(long)]
+    ignore_space: bool,
     /// List what would be restored, without writing anything.
     #[arg(long)]
     dry_run: bool,
