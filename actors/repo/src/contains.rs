@@ -77,7 +77,7 @@ pub async fn search_path(
                 continue;
             }
 
-            let entry = match view.trees.find_path(manifest.root_directory(), &names).await {
+            let entry = match view.trees.find_typed_path(manifest.root_directory(), &names).await {
                 Ok(entry) => entry,
                 Err(_) if search.first_containing.is_some() => return Ok(search),
                 Err(error) => return Err(error),
@@ -120,7 +120,7 @@ async fn path_behind_link(
         let names_below_link = path.iter().skip(link.iter().count());
         let linked_path: PathBuf = source.iter().chain(names_below_link).collect();
         let Ok(names) = paths::components(&linked_path) else { continue };
-        if view.trees.find_path(manifest.root_directory(), &names).await?.is_some() {
+        if view.trees.find_typed_path(manifest.root_directory(), &names).await?.is_some() {
             return Ok(Some(linked_path));
         }
     }

@@ -35,6 +35,8 @@ impl TornProblems {
 }
 
 impl FileProblems {
+    /// The reason for a path that is not there.
+    pub const ABSENT: &str = "it does not exist";
     /// The first words of the reason for a running database without a consistent copy. The cause and the remedy follow.
     pub const NO_ONLINE_COPY: &str = "it changed while it was read, and ";
     /// The reason of a database in use whose journal the backup leaves out. It starts as [`PathProblem::is_torn`] requires.

@@ -145,7 +145,10 @@ impl Client {
             RestoreRequest { snapshot, path: Some(path), target, options, limits: ResourceLimits::of_agent() };
         let requests = state.split_request(request);
         if let Some(shortage) = SpaceCheck::new(self, &requests).await.shortage().await {
-            return Err(OrderFailure(Cause::NOT_RESTORED, shortage));
+            return Err(OrderFailure(
+                Cause::NOT_RESTORED,
+                shortage + " If it compresses files, run `nuthatch restore --ignore-space`.",
+            ));
         }
         let outcome = self.restore_all(requests, Arc::default(), cancel.clone()).await?;
         finished.run.files = outcome.files + outcome.others;

@@ -55,11 +55,10 @@ pub async fn select_state(
         selection.cautions.extend(further.cautions);
         selection.is_outdated |= further.is_outdated;
         for layer in further_state.layers {
-            match state.layers.iter_mut().find(|known| known.record.id == layer.record.id) {
-                Some(known) => {
-                    known.region = Arc::new(known.region.union(&layer.region));
-                    known.only_adds |= layer.only_adds;
-                }
+            let is_same =
+                |known: &&mut StateLayer| (known.record.id, known.only_adds) == (layer.record.id, layer.only_adds);
+            match state.layers.iter_mut().find(is_same) {
+                Some(known) => known.region = Arc::new(known.region.union(&layer.region)),
                 None => state.layers.push(layer),
             }
         }
@@ -201,9 +200,7 @@ impl FolderSearch<'_, '_> {
 
         // A folder that was deleted has the state in which it was last seen, so later snapshots without it do not count.
         let is_newer = |record: &SnapshotRecord| record.taken_at() > self.selected.taken_at();
-        for newest in
-            Moment::Now.newest_of_each_series(&candidates.clone()).into_iter().filter(|newest| is_newer(newest))
-        {
+        for newest in self.moment.newest_of_each_series(own).into_iter().filter(|newest| is_newer(newest)) {
             if let Ok(shown) = reader.show(newest).await
                 && let Ok(None) = self.stored_folder(reader, newest, &shown).await
             {
@@ -224,12 +221,13 @@ impl FolderSearch<'_, '_> {
         let mut unreadable = found.unreadable.iter();
         let needed = unreadable.find(|(record, _)| !only_fills(record) || !is_same_job(record, self.selected));
         cautions.extend(needed.map(|(_, error)| SnapshotCaution::PartUnreadable(error.full_message())));
-        let is_outdated = |id| id != self.selected.id && !found.current_snapshots.contains(&id);
-        Ok(found
-            .layers
-            .iter()
-            .map(|layer| StateLayer { only_adds: is_outdated(layer.record.id), ..layer.clone() })
-            .collect())
+        let mut layers = found.layers;
+        let is_current = |layer: &StateLayer| found.current_snapshots.contains(&layer.record.id);
+        // A folder that no job backs up any more is what the user has asked for.
+        if layers.iter().any(is_current) {
+            layers.iter_mut().for_each(|layer| layer.only_adds = !is_current(layer));
+        }
+        Ok(layers)
     }
 
     /// The folder as a snapshot spells it, unless that has no directory there.

@@ -139,8 +139,8 @@ impl TreeDiffer<'_> {
         }
         let [first, second] = roots;
         let pair = EntryPair {
-            before: self.view.trees.find_path(first, &names).await?,
-            after: self.view.trees.find_path(second, &names).await?,
+            before: self.view.trees.find_typed_path(first, &names).await?,
+            after: self.view.trees.find_typed_path(second, &names).await?,
         };
         if pair.before.is_none() && pair.after.is_none() {
             return Err(after.path_not_found(path));

@@ -35,7 +35,8 @@ impl SnapshotView {
             let path = Path::new(&problem.path);
             let is_reached =
                 spelling::starts_with(path, named_start, is_windows(start)) || named_start.starts_with(path);
-            if !is_reached {
+            // A source that did not exist had no files to lack.
+            if !is_reached || problem.reason == FileProblems::ABSENT {
                 continue;
             }
             let state = lookup.find(path).await?;

@@ -96,7 +96,7 @@ impl SnapshotView {
         if names.is_empty() {
             return Ok(snapshot.root_if_backed_up());
         }
-        let stored = self.trees.find_path(snapshot.manifest.root_directory(), &names).await?;
+        let stored = self.trees.find_typed_path(snapshot.manifest.root_directory(), &names).await?;
         stored.map(Some).ok_or_else(|| snapshot.path_not_found(path))
     }
 
@@ -104,7 +104,7 @@ impl SnapshotView {
     /// outage.
     #[env::boxed]
     pub async fn find_entry(&self, snapshot: &Snapshot, path: &Path) -> Result<Option<Entry>, RepoError> {
-        self.trees.find_path(snapshot.manifest.root_directory(), &paths::components(path)?).await
+        self.trees.find_typed_path(snapshot.manifest.root_directory(), &paths::components(path)?).await
     }
 
     /// Returns the entry at an absolute path. The root is always a directory, also if it was not backed up itself.

@@ -49,7 +49,7 @@ pub async fn stored_spelling(view: &SnapshotView, snapshot: &Snapshot, typed: &P
     let mut spelled = PathBuf::from("/");
     let mut names = paths::components(typed)?;
     for index in 0..names.len() {
-        let stored = view.trees.find_path(snapshot.manifest.root_directory(), &names[..=index]).await?;
+        let stored = view.trees.find_typed_path(snapshot.manifest.root_directory(), &names[..=index]).await?;
         let Some(entry) = stored else { return Ok(typed.to_path_buf()) };
         spelled = paths::join(&spelled, &entry.name);
         // The next lookup then finds this name exactly, without reading its whole directory again.

@@ -357,12 +357,26 @@ impl TreeReader {
     /// The entry at a path below a directory, if it exists. Fails if a node on that path is unreadable.
     #[env::boxed]
     pub async fn find_path(&self, directory: Directory, path: &[Blob]) -> Result<Option<Entry>, RepoError> {
+        self.find_spelled(directory, path, false).await
+    }
+
+    /// The same for a path that a person has typed, whose names may be in another Unicode normalization form.
+    pub async fn find_typed_path(&self, directory: Directory, path: &[Blob]) -> Result<Option<Entry>, RepoError> {
+        self.find_spelled(directory, path, true).await
+    }
+
+    async fn find_spelled(
+        &self,
+        directory: Directory,
+        path: &[Blob],
+        is_typed: bool,
+    ) -> Result<Option<Entry>, RepoError> {
         let mut directory = directory;
         let mut deepest_entry = None;
         for name in path {
             let mut entry = self.find_name(directory.clone(), name).await?;
             for form in crate::spelling::other_forms(name) {
-                if entry.is_none() {
+                if is_typed && entry.is_none() {
                     entry = self.find_name(directory.clone(), &form).await?;
                 }
             }

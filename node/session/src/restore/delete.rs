@@ -96,6 +96,11 @@ impl RestoreDeletion {
         Ok(())
     }
 
+    /// Gives those entries their names back, after a restore that has ended early.
+    pub async fn undo(&self) {
+        self.plan.put_obstacles_back(&self.context).await;
+    }
+
     /// Lists the paths that would be deleted, and those that would be spared. Stale journals that would be deleted are
     /// taken out of the restore's problems.
     pub fn preview(self, restored: &mut RestoreOutcome, output: CommandOutput) -> DeletionReport {

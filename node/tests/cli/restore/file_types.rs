@@ -102,7 +102,7 @@ fn restore_every_kind(fleet: &Fleet, compare: impl Fn(&Path, &Path)) {
     fs::remove_file(target.join("locked/inside")).unwrap();
     fs::set_permissions(target.join("locked"), fs::Permissions::from_mode(0o555)).unwrap();
     let done = fleet.client("c", &["restore", &from, target.to_str().unwrap(), "--overwrite", "always"]).well();
-    assert_eq!((&done["files"], &done["unchanged"], &done["problems"]), (&1.into(), &4.into(), &0.into()), "{done}");
+    assert_eq!((&done["files"], &done["others"], &done["problems"]), (&1.into(), &0.into(), &0.into()), "{done}");
     assert_eq!(meta(&target.join("plain")).ino(), before);
     compare(&source, &target);
 

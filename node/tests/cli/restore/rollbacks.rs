@@ -74,6 +74,19 @@ fn a_typed_name_matches_the_other_unicode_form() {
     assert_eq!(restore(&fleet, "source", "by-path", &["--path", COMPOSED, "--path", "index"]).well()["files"], 2);
     assert_eq!(restore(&fleet, "source", "by-pattern", &["--include", "Pr\u{e9}s*"]).well()["files"], 1);
 
+    // The newer layer must also win below a start that is typed in the other form.
+    fleet
+        .set("cluster", &["--job", "hourly", &format!("sources={}", fleet.file(&format!("source/{DECOMPOSED}/work")))]);
+    let draft = fleet.path(&format!("source/{DECOMPOSED}/work/draft"));
+    for (job, text) in [("main", "1"), ("hourly", "2")] {
+        put(&draft, text);
+        fleet.client("a", &["backup", "--job", job]).well();
+    }
+    put(&draft, "3");
+    let typed = format!("source/{COMPOSED}");
+    restore(&fleet, &typed, &typed, &["--overwrite", "if-changed", "--delete", "--yes"]).well();
+    assert!(fs::read_to_string(&draft).unwrap() == "2" && !fleet.path(&typed).exists());
+
     let newer = [&talk, &format!("{DECOMPOSED}/handout")].map(|name| fleet.path("source").join(name));
     newer.iter().for_each(|file| put(file, "new"));
     restore(&fleet, "source", "source", &["--overwrite", "always", "--delete", "--yes", "--exclude", COMPOSED]).well();

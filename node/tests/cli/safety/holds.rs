@@ -368,12 +368,12 @@ fn the_preview_does_not_advise_forgetting_the_snapshots_of_former_sources(shared
         run(nuthatch().args(["snapshot", "retention", &machine.name, "--home"]).arg(machine.fleet.path("home")));
     assert!(preview.stdout.contains("the only copy") && !preview.stdout.contains("forget"), "{preview:?}");
 
-    // After a rollback the other series has no source of its own, so the note must not claim one.
+    // After a rollback, `latest` has both sources again.
     machine.set_policy(&[&format!("sources+={}", machine.file("disk"))]);
     back_up(&machine);
     let restored =
         run(&mut machine.fleet.client_command(&machine.name, &["restore", "latest", &machine.file("restored")]));
-    assert!(restored.stderr.contains("snapshots of a different set of source paths"), "{restored:?}");
+    assert!(restored.code == 0 && restored.stdout.starts_with("Restored 2 files"), "{restored:?}");
 }
 
 #[test]

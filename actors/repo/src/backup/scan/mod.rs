@@ -83,7 +83,7 @@ pub struct ParentChunks {
 
 pub(super) fn describe_io_error(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::NotFound => "it does not exist".into(),
+        io::ErrorKind::NotFound => crate::problems::FileProblems::ABSENT.into(),
         io::ErrorKind::PermissionDenied => "permission denied".into(),
         _ => error.to_string(),
     }

@@ -1,7 +1,7 @@
 //! Keeps restored files as private as the directories above their originals did.
 //!
 //! A home of mode 700 protects a folder of mode 755 inside it. Where no directory of the destination does the same, the
-//! outermost restored entries lose the permissions of their group and of all others.
+//! target loses the permissions of its group and of all others. If it keeps its attributes, all restored entries do.
 
 use env::{Files, files::Metadata};
 use protocol::{

@@ -35,7 +35,7 @@ use crate::{
         DataDirGuard,
         plan::select::{RestoreSelector, SelectionVerdict},
         survey::journals,
-        target::destination::EntryDestination,
+        target::destination::{self, EntryDestination},
     },
 };
 
@@ -364,7 +364,8 @@ impl DeletionPlanner {
             && (rules.source.is_some() && !leads_to_source && !self.scope.may_keep_existing)
             && [verdict, self.scope.selector.evaluate(&relative, !is_dir, rules.is_included).0]
                 == [SelectionVerdict::Selected; 2];
-        if is_obstacle {
+        let aside = destination::replaced_path(&relative);
+        if is_obstacle && !frame.names.contains(aside.file_name().unwrap_or_default()) {
             entry = None;
         } else if verdict == SelectionVerdict::Excluded || is_stored && !(entry.is_some() && is_dir) {
             return Ok(DeletionDecision::Ignore);

@@ -42,16 +42,32 @@ impl DeletionPlan {
     /// Renames the planned paths whose names the restore needs. Like the others, they are deleted only after it.
     pub async fn set_obstacles_aside(&self, context: &RepoContext) -> Result<(), RepoError> {
         for relative in &self.obstacles {
-            let (files, target, relative) = (context.files.clone(), self.target.clone(), relative.clone());
-            let failure =
-                RepoError::invalid(format!("cannot rename {}, which is in the way", target.join(&relative).display()));
-            let rename = move || {
-                let (parent, name) = destination::open_parent_below(files.directory(&target)?, &relative)?;
-                parent.rename_new(name, Name::last_of(&destination::replaced_path(&relative))?)
-            };
-            context.run_blocking(rename).await.map_err(|error| failure.because(error))?;
+            if let Err(error) = self.rename(context, relative.clone(), destination::replaced_path(relative)).await {
+                self.put_obstacles_back(context).await;
+                let path = self.target.join(relative);
+                return Err(
+                    RepoError::invalid(format!("cannot rename {}, which is in the way", path.display())).because(error)
+                );
+            }
         }
         Ok(())
+    }
+
+    /// Undoes that after a restore that has failed, except where it has already taken the name.
+    pub async fn put_obstacles_back(&self, context: &RepoContext) {
+        for relative in &self.obstacles {
+            let _ = self.rename(context, destination::replaced_path(relative), relative.clone()).await;
+        }
+    }
+
+    async fn rename(&self, context: &RepoContext, from: PathBuf, to: PathBuf) -> io::Result<()> {
+        let (files, target) = (context.files.clone(), self.target.clone());
+        let rename = move || {
+            let (parent, name) = destination::open_parent_below(files.directory(&target)?, &from)?;
+            let _writable = TemporarilyWritable::new(&parent);
+            parent.rename_new(name, Name::last_of(&to)?)
+        };
+        context.run_blocking(rename).await
     }
 
     /// Deletes the planned paths. Returns `None`, and deletes nothing, if the restore had errors: an extra file may
@@ -64,6 +80,7 @@ impl DeletionPlan {
         cancel: CancellationToken,
     ) -> Result<Option<DeletionOutcome>, RepoError> {
         if !self.resolves_all_problems(restored) {
+            self.put_obstacles_back(context).await;
             return Ok(None);
         }
         let files = context.files.clone();

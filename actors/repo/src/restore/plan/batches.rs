@@ -67,8 +67,8 @@ pub struct BatchWalker {
     /// The file that the last batch did not finish.
     unfinished_file: Option<UnbatchedFile>,
     hard_links: HardLinks,
-    /// Whether the entries directly in the target are left to their owners alone.
-    pub makes_outermost_private: bool,
+    /// Whether the entries are left to their owners alone.
+    pub makes_private: bool,
 }
 
 struct SelectedDirectory {
@@ -130,7 +130,7 @@ impl BatchWalker {
             directories: levels,
             unfinished_file: None,
             hard_links: links,
-            makes_outermost_private: false,
+            makes_private: false,
         }
     }
 
@@ -223,10 +223,10 @@ impl BatchWalker {
         }
     }
 
-    /// Gives an entry the owner and the permissions that it gets at `path`.
-    fn adapt(&self, path: &Path, entry: &mut Entry) {
+    /// Gives an entry the owner and the permissions that it gets here.
+    fn adapt(&self, entry: &mut Entry) {
         self.owners.map_to_local(entry);
-        if self.makes_outermost_private && path.parent() == Some(&self.target) {
+        if self.makes_private {
             privacy::make_private(entry);
         }
     }
@@ -234,7 +234,7 @@ impl BatchWalker {
     /// Pushes a directory on the stack, or skips it if it is not selected. A directory that may only lead to selected
     /// entries is not emitted until one is found.
     fn enter_directory(&mut self, builder: &mut BatchBuilder, path: PathBuf, mut entry: Entry) {
-        self.adapt(&path, &mut entry);
+        self.adapt(&mut entry);
         let is_parent_included = self.directories.last().is_some_and(|frame| frame.is_included);
         let relative_path = path.strip_prefix(&self.target).unwrap_or(&path);
         let is_dir = true;
@@ -336,7 +336,7 @@ impl BatchWalker {
 
         let flags = entry.flags_on(platform.target);
         let link_kind = entry.windows_metadata().link;
-        self.adapt(&path, &mut entry);
+        self.adapt(&mut entry);
         let kind = match restorable_kind(&entry.what) {
             Some(kind) if entry.check_critical().is_ok() => kind,
             _ => {

@@ -71,7 +71,7 @@ pub async fn set_up_and_restore(
     let context = view.context.clone();
     let snapshot = view.open_snapshot(run.snapshot).await?;
     Box::pin(respell_paths(&view, &snapshot, &mut run)).await?;
-    selector.select_paths(&run.options.selection);
+    selector.select_paths(run.path.as_deref(), &run.options.selection);
     let start_entry = find_start_entry(&view, &snapshot, &run).await?;
     let is_single_file =
         start_entry.as_ref().is_some_and(|entry| !matches!(entry.what, EntryContent::Directory { .. }));
@@ -133,7 +133,10 @@ pub async fn set_up_and_restore(
         writer.outcome.ids_kept = unused_mapping.renumbered_count() + unused_mapping.conflicting_count();
     }
     let mut exposure = Exposure::default();
-    if platform.has_owners() && prepared.rights.target_stores_modes {
+    // The original directory is as open as its users have made it.
+    let original = if is_single_file { start.parent() } else { Some(start) };
+    let is_in_place = prepared.existing.is_some() && original == Some(&run.target);
+    if platform.has_owners() && prepared.rights.target_stores_modes && !is_in_place {
         exposure = Exposure::find(&view, &snapshot, &run, &owners, prepared.rights.own_ids.0).await?;
     }
     let planner = BatchPlanner::new(
@@ -174,7 +177,15 @@ pub async fn set_up_and_restore(
 /// Spells the run's paths as the snapshot does. A user may type another Unicode form, and on Windows another case.
 pub async fn respell_paths(view: &SnapshotView, snapshot: &Snapshot, run: &mut RestoreRun) -> Result<(), RepoError> {
     if let Some(path) = &mut run.path {
-        *path = spelling::stored_spelling(view, snapshot, path).await?;
+        let stored = spelling::stored_spelling(view, snapshot, path).await?;
+        // A restore in place must not create a twin of the directory under the typed name.
+        if stored != *path && path.starts_with(&run.target) {
+            let (files, typed) = (view.context.files.clone(), run.target.clone());
+            if view.context.run_blocking(move || files.stat(&typed).is_err()).await {
+                run.target = stored.components().take(run.target.components().count()).collect();
+            }
+        }
+        *path = stored;
     }
     let start = run.path.as_deref().unwrap_or(Path::new("/"));
     let selection = &mut run.options.selection;
@@ -282,7 +293,14 @@ impl BatchPlanner {
             Some(mut entry) => match entry.what.clone() {
                 EntryContent::Directory { content } => {
                     owners.map_to_local(&mut entry);
+                    let mut stored_path = run.path.as_deref();
                     if exposure.of_target.is_some() {
+                        // An earlier copy is still recognized by the stored owner and mode.
+                        let stored = (entry.attributes.uid, entry.attributes.gid, entry.attributes.mode);
+                        if prepared.existing.as_ref().is_some_and(|found| (found.uid, found.gid, found.mode) == stored)
+                        {
+                            stored_path = Some(target);
+                        }
                         privacy::make_private(&mut entry);
                     }
                     let walk = SnapshotWalk::new(target.clone(), content.clone());
@@ -298,7 +316,7 @@ impl BatchPlanner {
                     let is_selected = selector.selects_start();
                     prepared.check_owner(Some(&wanted), is_selected, options, target)?;
                     kept_attributes =
-                        prepared.decide_kept_attributes(&wanted, run.path.as_deref(), is_selected, options, target)?;
+                        prepared.decide_kept_attributes(&wanted, stored_path, is_selected, options, target)?;
                     is_given_away = kept_attributes.is_none() && rights.transfers_ownership(&wanted);
                     loses_target_acl = kept_attributes.as_ref().is_some_and(|kept| kept.loses_access_list(&wanted));
                     // The target is no restored file, so its owner and mode are no error.
@@ -343,7 +361,7 @@ impl BatchPlanner {
             start,
             device_images(snapshot, run),
         );
-        walker.makes_outermost_private = !sets_target_mode && protector.is_some();
+        walker.makes_private = !sets_target_mode && protector.is_some();
         Ok(Self {
             walker,
             context: context.clone(),

@@ -92,8 +92,9 @@ impl RestoreSelector {
         })
     }
 
-    /// Replaces the subtrees that are selected or excepted.
-    pub fn select_paths(&mut self, selection: &RestoreSelection) {
+    /// Replaces the start, and the subtrees that are selected or excepted.
+    pub fn select_paths(&mut self, start: Option<&Path>, selection: &RestoreSelection) {
+        self.start = start.unwrap_or(Path::new("/")).components().collect();
         self.paths = without_cur_dir(&selection.paths);
         self.except = selection.except.clone();
     }

@@ -165,9 +165,12 @@ async fn run_restore(
         bytes_total,
     };
     let restoring = Box::pin(reader.restore_all(requests, progress.clone(), cancel.clone()));
-    let done = run_cancellable(output, env.clock.clone(), shown, &progress, &cancel, restoring).await?;
+    let done = run_cancellable(output, env.clock.clone(), shown, &progress, &cancel, restoring).await;
+    if let Some(deletion) = deletion.filter(|_| !args.dry_run && !matches!(done, Ok(Ok(_)))) {
+        deletion.undo().await;
+    }
     let resume = format!("The files restored so far are kept. To resume, {resume}.");
-    let outcome = done.map_err(|error| match error.kind {
+    let outcome = done?.map_err(|error| match error.kind {
         RepoErrorKind::Corrupt => unreadable_snapshot(error),
         _ => stopped_error("restore", resume)(error),
     })?;

@@ -29,7 +29,7 @@ pub(super) async fn select_state(
     let job = names.name(first).filter(|job| !job.is_main()).map(|job| format!(" (job {job})")).unwrap_or_default();
     output.status(&format!("Snapshot {} from {}{job}", first.id.short(), human::time(first.taken_at())));
     warn_of_failed_dumps(session, first).await?;
-    for layer in &state.layers[1..] {
+    for layer in &state.layers[usize::from(!state.layers[0].only_adds)..] {
         output.status(&layers::supplied_note(layer));
         warn_of_failed_dumps(session, &layer.record).await?;
     }

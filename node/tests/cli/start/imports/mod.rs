@@ -155,7 +155,8 @@ fn archives_of_gnu_tar_restore_identically_and_deduplicate() {
     let parent = Path::new(&source).parent().unwrap();
     fs::set_permissions(parent, Permissions::from_mode(0o710)).unwrap();
     let imported = fleet.client("c", &["import", "tar", &archive, "--source", &source]).well();
-    assert!(imported.to_string().contains("Without --time"), "{imported}");
+    // Without --time, it has the time of its newest entry, which this format gives in whole seconds.
+    assert_eq!(imported["taken_ms"].as_u64().unwrap() % 1000, 0, "{imported}");
     let copy = restored(&fleet, &imported["snapshot"], parent.to_str().unwrap());
     assert_eq!(fs::metadata(copy).unwrap().mode() & 0o7777, 0o710);
     let facts = ["imported", "taken_ms", "host", "tags", "paths"].map(|key| &listed[key]);

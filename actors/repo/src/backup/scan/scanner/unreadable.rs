@@ -122,7 +122,7 @@ impl SourceScanner {
         error: &io::Error,
     ) {
         let is_absent = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
-        let reason = if is_absent { "it does not exist".into() } else { describe_io_error(error) };
+        let reason = if is_absent { crate::problems::FileProblems::ABSENT.into() } else { describe_io_error(error) };
         // In a directory that cannot be listed, such as an encrypted and locked one, "not found" proves nothing.
         let may_exist = !is_absent || self.stack.is_in_kept_directory();
         let can_stand_in = |entry: &Entry| may_exist && (source_tree.is_source || is_directory(entry));

@@ -325,7 +325,7 @@ impl SourceScanner {
         if !matches!(metadata.kind, Kind::Directory | Kind::Symlink) {
             return self.coverage.report_missing_sources(
                 source_tree.into_source_paths(path),
-                "it does not exist",
+                crate::problems::FileProblems::ABSENT,
                 &mut self.report,
             );
         }
