@@ -7,7 +7,7 @@ use ::env::files::{
     Xattr,
 };
 use node_sys::windows::system;
-use protocol::path::{OsStr, OsString, Path, PathBuf};
+use protocol::path::{OsString, Path, PathBuf};
 
 use super::handle::HostHandle;
 use crate::windows_formats::native_path::{self, NativeLocation};
