@@ -10,6 +10,8 @@ use protocol::{
 };
 use unicode_normalization::UnicodeNormalization as _;
 
+use crate::paths;
+
 fn fold_case(name: &str) -> impl Iterator<Item = char> {
     name.nfd().flat_map(char::to_uppercase)
 }
@@ -73,16 +75,25 @@ impl<'a> DiskSpeller<'a> {
 
     /// As [`on_disk_spelling`].
     pub fn spell(&mut self, path: &Path) -> PathBuf {
-        if !self.files.system().ignores_case() || !path.is_absolute() {
+        let ignores_case = self.files.system().ignores_case();
+        if !path.is_absolute() || !ignores_case && path.as_os_str().as_bytes().is_ascii() {
             return path.to_path_buf();
         }
         let mut spelled = PathBuf::from("/");
         for name in path.iter().skip(1) {
-            let listed = self.listed_name(&spelled, name);
+            let listed = if ignores_case { self.listed_name(&spelled, name) } else { self.other_form(&spelled, name) };
             spelled.push(listed.as_deref().unwrap_or(name));
         }
         self.listings.retain(|(directory, _)| spelled.starts_with(directory));
         spelled
+    }
+
+    /// The Unicode form of `name` that `parent` has, if it lacks `name` itself.
+    fn other_form(&self, parent: &Path, name: &OsStr) -> Option<OsString> {
+        let exists = |name: &OsStr| self.files.stat(&parent.join(name)).is_ok();
+        let mut forms = other_forms(&paths::to_blob(name)).map(|form| paths::to_os_string(&form)).collect::<Vec<_>>();
+        forms.retain(|form| !exists(name) && exists(form));
+        forms.pop()
     }
 
     /// The name under which `parent` lists the entry that `name` refers to. `None` if that is `name` itself, or cannot

@@ -186,6 +186,7 @@ mod tests {
             problems: FileProblems::default(),
             shortfall: repo::UnreadDataCounts::default(),
             read_methods: Vec::new(),
+            imported_paths: Vec::new(),
         }
     }
 

@@ -229,7 +229,8 @@ impl Client {
         if request.rules.path_rules.is_empty() && request.import_origin().is_none() {
             request.rules.path_rules = policy::path_rules(&layers, ResolvedSettings::without_default_exclusions);
         }
-        if request.stream.is_none() && self.env.files.system().ignores_case() {
+        let has_accents = request.sources.iter().any(|source| source.to_str().is_some_and(|text| !text.is_ascii()));
+        if request.stream.is_none() && (self.env.files.system().ignores_case() || has_accents) {
             let files = self.env.files.clone();
             let respell = move || {
                 request.rules.use_on_disk_spelling(&*files, &mut request.sources);

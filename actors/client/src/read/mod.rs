@@ -245,24 +245,22 @@ pub trait SnapshotReader: Send + Sync {
         cancel: CancellationToken,
     ) -> Result<RestoreOutcome, RepoError> {
         let mut outcome = RestoreOutcome::default();
-        let mut kept_warnings: Option<Vec<String>> = None;
+        let mut kept_warnings = Vec::new();
+        let mut common_findings: Option<Vec<String>> = None;
         for mut request in requests {
             // All owners must agree with a restored list of accounts.
             request.options.numeric_owners |= outcome.has_restored_passwd;
             progress.retain_warnings(&[]);
-            outcome.merge(self.restore(request, progress.clone(), cancel.clone()).await?);
+            let mut restored = self.restore(request, progress.clone(), cancel.clone()).await?;
 
-            // A pattern needs to match in one snapshot only, whereas damage in any of them counts.
-            let warnings = progress.warnings();
-            let kept = kept_warnings.get_or_insert_with(|| warnings.clone());
-            if outcome.has_damage {
-                kept.extend(warnings);
-            } else {
-                kept.retain(|warning| warnings.contains(warning));
-            }
+            // A pattern needs to match in one snapshot only, whereas any other warning counts in each.
+            let findings = std::mem::take(&mut restored.pattern_warnings);
+            kept_warnings.extend(progress.warnings().into_iter().filter(|warning| !findings.contains(warning)));
+            common_findings.get_or_insert_with(|| findings.clone()).retain(|finding| findings.contains(finding));
+            outcome.merge(restored);
         }
         progress.retain_warnings(&[]);
-        for warning in kept_warnings.unwrap_or_default() {
+        for warning in kept_warnings.into_iter().chain(common_findings.unwrap_or_default()) {
             progress.warn(warning);
         }
         Ok(outcome)

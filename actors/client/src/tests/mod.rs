@@ -139,5 +139,6 @@ pub fn backup_outcome(files: u64, problems: u64) -> BackupOutcome {
         problems: FileProblems { count: problems, ..FileProblems::default() },
         shortfall: Default::default(),
         read_methods: Vec::new(),
+        imported_paths: Vec::new(),
     }
 }

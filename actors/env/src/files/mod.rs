@@ -97,6 +97,8 @@ pub struct Metadata {
     pub usn: u64,
     /// Whether it is a file whose content would first have to be downloaded.
     pub is_cloud_only: bool,
+    /// Its [`IMMUTABLE_FLAGS`], if the system reports them with the other metadata.
+    pub locks: u32,
 }
 
 impl Metadata {
@@ -264,7 +266,7 @@ pub trait Handle: Any + Send + Sync {
     /// Sets its attributes. `InvalidInput` if it is of another kind than they are for. The error has an
     /// [`UnsupportedMetadata`] if everything was set that the entry can have.
     fn set_attributes(&self, attributes: &Attributes) -> io::Result<()>;
-    /// Sets immutable or append-only flags ([`IMMUTABLE_FLAGS`]).
+    /// Replaces its immutable and append-only flags ([`IMMUTABLE_FLAGS`]).
     fn lock(&self, _flags: u32) -> io::Result<()> {
         Ok(())
     }
@@ -298,6 +300,10 @@ pub trait Directory: Handle {
     /// The bytes available to this process on its file system. Not every system accounts for quotas.
     fn free_space(&self) -> io::Result<u64> {
         Ok(u64::MAX)
+    }
+    /// Identifies its free space, if directories with other device numbers use that space too.
+    fn shared_pool(&self) -> Option<u64> {
+        None
     }
     /// Flushes its whole file system to disk. Some write errors are reported only here.
     fn sync(&self) -> io::Result<()> {

@@ -137,6 +137,8 @@ pub struct BackupOutcome {
     pub commit_facts: CommitFacts,
     /// The id the snapshot will have.
     pub snapshot_id: SnapshotId,
+    /// The paths that an import was stored under. They differ from its named sources if its entries fit none.
+    pub imported_paths: Vec<PathBuf>,
     /// The totals.
     pub stats: BackupStats,
     /// The cloud-only files and alternate data streams that were left out.

@@ -253,7 +253,10 @@ async fn restore_from_view(
     outcome.has_excluded = selector.has_excluded();
     // A damaged directory may be the reason why a pattern matched nothing.
     if outcome.problems.count == 0 || !outcome.is_empty() {
+        let earlier = progress.warnings();
         selector.report_unmatched_patterns(&progress)?;
+        outcome.pattern_warnings =
+            progress.warnings().into_iter().filter(|warning| !earlier.contains(warning)).collect();
     }
     Ok(outcome)
 }

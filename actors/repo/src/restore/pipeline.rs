@@ -152,7 +152,7 @@ fn estimated_memory(batch: &RestoreBatch) -> usize {
     let parts = batch.parts.iter().map(|planned| step_memory(&planned.destination.path, &planned.part.attributes));
     let steps = batch.follow_ups.iter().map(|step| match step {
         FollowUpStep::HardLink(destination, link) => step_memory(&destination.path, &link.attributes),
-        FollowUpStep::FinishDirectory(_, path, attributes) => {
+        FollowUpStep::FinishDirectory(_, path, attributes, _) => {
             attributes.as_ref().map_or(0, |attributes| step_memory(path, attributes))
         }
     });

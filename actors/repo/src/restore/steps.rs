@@ -12,7 +12,7 @@ use protocol::{
 use super::{
     RestoreOutcome,
     plan::{hard_links::LinkSource, select::SelectionVerdict},
-    target::destination::EntryDestination,
+    target::{destination::EntryDestination, locks::LiftedLock},
     write::resumable::ResumableFile,
 };
 use crate::{error::RepoError, view::fetch::FetchedChunks};
@@ -74,7 +74,8 @@ pub enum FollowUpStep {
     /// Create a hard link to an earlier entry.
     HardLink(EntryDestination, PlannedHardLink),
     /// Set the attributes of a finished directory, unless it is to be left alone. The path is for error messages.
-    FinishDirectory(Arc<dyn Directory>, PathBuf, Option<Attributes>),
+    /// A directory that was locked stays unlocked until then.
+    FinishDirectory(Arc<dyn Directory>, PathBuf, Option<Attributes>, Option<LiftedLock>),
 }
 
 /// A piece with its offset in the file. It is never a `Piece::List`.

@@ -49,6 +49,7 @@ fn file(mtime_secs: i64, ctime_secs: i64) -> Metadata {
         rdev: 0,
         usn: 0,
         is_cloud_only: false,
+        locks: 0,
     }
 }
 

@@ -161,6 +161,7 @@ impl MemoryFiles {
             rdev: 0,
             usn: 0,
             is_cloud_only: false,
+            locks: 0,
         };
         tree.inodes.insert(inode, Inode { metadata, data: Arc::new(Data::new(&data)), target, xattrs: Vec::new() });
         if let Some(old) = tree.names.insert(path.as_ref().into(), inode) {

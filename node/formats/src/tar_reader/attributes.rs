@@ -58,7 +58,13 @@ pub fn decode_metadata(
     if records.get("SCHILY.acl.ace").is_some() {
         problems.push("its NFSv4 ACL was left out".into());
     }
-    Ok(ImportMetadata { mode: numeric_field(records, "mode", &old.mode)?, uid, gid, mtime, flags: 0, xattrs })
+    let mut mode = numeric_field(records, "mode", &old.mode)?;
+    // The lost ACL may have shut out somebody whom the mode admits.
+    if let Some(problem) = problems.last_mut() {
+        mode &= !0o077;
+        problem.push_str(", so only its owner has access");
+    }
+    Ok(ImportMetadata { mode, uid, gid, mtime, flags: 0, xattrs })
 }
 
 /// Decodes the `st_rdev` of a device.

@@ -13,10 +13,11 @@ mod sparse;
 mod tests;
 
 use std::{
+    collections::BTreeMap,
     ffi::OsString,
     io::{self, Read},
     os::unix::ffi::OsStringExt as _,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use protocol::codec::blob::Blob;
@@ -26,11 +27,16 @@ use tar::Header;
 pub use self::blocks::decompressor;
 use self::{attributes::TarOwnerNames, blocks::TarBlockReader, pax::PaxRecords};
 
+/// The key and the value of a PAX record.
+pub type PaxRecord = (Vec<u8>, Vec<u8>);
+
 /// A tar archive that is being read.
 pub struct TarReader {
     blocks: TarBlockReader,
     /// The records of global PAX headers, which apply to all later entries.
     global_records: PaxRecords,
+    /// The PAX records that the export's program has left out, by path.
+    omitted_records: BTreeMap<PathBuf, Vec<PaxRecord>>,
     owners: TarOwnerNames,
     /// Entries that are decoded and not yet returned, the next one last.
     queued: Vec<ImportEntry>,
@@ -52,6 +58,7 @@ impl TarReader {
         Self {
             blocks: TarBlockReader::new(Box::new(input)),
             global_records: PaxRecords::default(),
+            omitted_records: BTreeMap::new(),
             owners: TarOwnerNames::default(),
             queued: Vec::new(),
             entries_read: 0,
@@ -71,6 +78,11 @@ impl TarReader {
     /// Lets an export lack entries if one of its names explains that. The loss is then a file error.
     pub fn with_loss_reasons(self, find_excuse: fn(&[u8]) -> Option<&'static str>) -> Self {
         Self { find_loss_reason: find_excuse, ..self }
+    }
+
+    /// Reads the entries at these paths, which begin with `/`, as if they also had these records.
+    pub fn with_records(self, omitted_records: BTreeMap<PathBuf, Vec<PaxRecord>>) -> Self {
+        Self { omitted_records, ..self }
     }
 
     /// Compares the entries of an export that has ended with its list.
@@ -166,10 +178,13 @@ impl EntrySource for TarReader {
         if self.has_ended {
             return Ok(None);
         }
-        let Some((header, records)) = self.next_header()? else { return self.missing_entries() };
+        let Some((header, mut records)) = self.next_header()? else { return self.missing_entries() };
         let name = records.get("GNU.sparse.name").or(records.get("path"));
         let name = name.map_or_else(|| header.path_bytes().into_owned(), <[u8]>::to_vec);
         let path = PathBuf::from(OsString::from_vec(name.clone()));
+        for (key, value) in self.omitted_records.get(&Path::new("/").join(&path)).into_iter().flatten() {
+            records.push(key, value)?;
+        }
         let in_entry = |error: io::Error| io::Error::other(format!("cannot read the entry {path:?}: {error}"));
         let kind = self.decode_kind(&header, &records, &name).map_err(in_entry)?;
         let mut problems = Vec::new();

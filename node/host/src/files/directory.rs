@@ -256,6 +256,11 @@ impl Directory for HostDirectory {
         Ok(free.saturating_mul(statistics.f_frsize))
     }
 
+    #[cfg(target_os = "linux")]
+    fn shared_pool(&self) -> Option<u64> {
+        system::shared_pool(self.0.descriptor().ok()?.fd())
+    }
+
     fn sync(&self) -> io::Result<()> {
         let descriptor = self.0.descriptor()?;
         // `syncfs` does not accept an `O_PATH` descriptor.

@@ -146,6 +146,16 @@ fn file_system_type(directory: BorrowedFd<'_>) -> io::Result<u64> {
     Ok(rustix::fs::fstatfs(directory)?.f_type as u64 & u64::from(u32::MAX))
 }
 
+/// A number that all subvolumes of a Btrfs file system share, although each has its own device number.
+pub fn shared_pool(directory: BorrowedFd<'_>) -> Option<u64> {
+    const BTRFS_TYPE: u64 = 0x9123_683e;
+    if file_system_type(directory).ok()? != BTRFS_TYPE {
+        return None;
+    }
+    // The upper half of the id depends on the subvolume. No device number has all those bits set.
+    Some(rustix::fs::fstatvfs(directory).ok()?.f_fsid | u64::MAX << 32)
+}
+
 pub fn has_stable_inodes(directory: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(!UNSTABLE_INODE_TYPES.contains(&file_system_type(directory)?))
 }
@@ -270,5 +280,7 @@ fn metadata_of_statx(statx: &Statx) -> io::Result<Metadata> {
         rdev: makedev(statx.stx_rdev_major, statx.stx_rdev_minor),
         usn: 0,
         is_cloud_only: false,
+        // `statx` has the same bits for them as `chattr`.
+        locks: statx.stx_attributes.bits() as u32 & IMMUTABLE_FLAGS,
     })
 }

@@ -63,5 +63,6 @@ pub fn metadata_of(stat: &Stat) -> io::Result<Metadata> {
         rdev: stat.st_rdev as u64,
         usn: 0,
         is_cloud_only: false,
+        locks: 0,
     })
 }

@@ -116,6 +116,7 @@ impl Handle for HostHandle {
             rdev: 0,
             usn: if kind == Kind::File { file_info::usn(&self.file) } else { 0 },
             is_cloud_only: kind == Kind::File && is_cloud_only(&basic),
+            locks: 0,
         })
     }
 

@@ -67,6 +67,7 @@ impl Handle for VirtualDirectory {
             rdev: 0,
             usn: 0,
             is_cloud_only: false,
+            locks: 0,
         })
     }
 

@@ -1,6 +1,6 @@
 //! `restore --delete`: plans the deletion before the restore, and previews it or carries it out afterwards.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use actors_client::{RestoreRequest, SnapshotReader};
 use node_host::{
@@ -10,7 +10,10 @@ use node_host::{
     text_file,
 };
 use protocol::path::{Path, PathBuf, from_host, to_host};
-use repo::{CancellationToken, DeletionOutcome, DeletionPlan, FileProblems, RepoContext, RestoreOutcome, RunProgress};
+use repo::{
+    CancellationToken, DeletionOutcome, DeletionPlan, FileProblems, RepoContext, RestoreListener, RestoreOutcome,
+    RunProgress,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -86,14 +89,64 @@ impl RestoreDeletion {
     }
 
     /// Frees the names at which the snapshot has another kind of entry. A dry run only takes them for free.
-    pub async fn clear_way(&self, requests: &mut [RestoreRequest]) -> Result<(), CliError> {
-        if requests.iter().all(|request| request.options.dry_run.is_none()) {
-            return Ok(self.plan.set_obstacles_aside(&self.context).await?);
+    /// Fails if something else would be in the restore's way, so that no rollback is left half done.
+    pub async fn clear_way(
+        &self,
+        reader: &mut dyn SnapshotReader,
+        requests: &mut [RestoreRequest],
+        output: CommandOutput,
+    ) -> Result<(), CliError> {
+        if requests.iter().any(|request| request.options.dry_run.is_some()) {
+            self.take_obstacles_for_free(requests);
+            return Ok(());
         }
+        if self.plan.may_be_hindered {
+            Box::pin(self.rehearse(reader, requests.to_vec(), output)).await?;
+        }
+        Ok(self.plan.set_obstacles_aside(&self.context).await?)
+    }
+
+    fn take_obstacles_for_free(&self, requests: &mut [RestoreRequest]) {
         for request in requests {
             request.options.freed_paths = self.plan.obstacles();
         }
-        Ok(())
+    }
+
+    /// Fails if a dry run of the restore has problems.
+    async fn rehearse(
+        &self,
+        reader: &mut dyn SnapshotReader,
+        mut requests: Vec<RestoreRequest>,
+        output: CommandOutput,
+    ) -> Result<(), CliError> {
+        self.take_obstacles_for_free(&mut requests);
+        for request in &mut requests {
+            request.options.dry_run = Some(RestoreListener::new(|_, _| {}));
+        }
+        let cancel = CancellationToken::new();
+        let progress = Arc::new(RunProgress::default());
+        let label = ProgressLabel { verb: "checking the target", transfer_verb: "fetched", bytes_total: None };
+        let comparing = reader.restore_all(requests, progress.clone(), cancel.clone());
+        let compared =
+            run_cancellable(output, self.context.clock.clone(), label, &progress, &cancel, comparing).await?;
+        let outcome = compared.map_err(stopped_error("restore", "Nothing was changed."))?;
+        if self.plan.resolves_all_problems(&outcome) {
+            return Ok(());
+        }
+        report_file_errors(&outcome.problems, "could not be restored", output);
+        Err(CliError::invalid("the rollback could not finish, so nothing was changed").hint(
+            "Clear the listed paths, or leave them out with --exclude. The preview shows what is spared in them.",
+        ))
+    }
+
+    /// The number of items that `--delete` would remove after these restores, or 0 if it cannot be used with them.
+    pub async fn count_extra(
+        reader: &mut dyn SnapshotReader,
+        requests: &[RestoreRequest],
+        output: CommandOutput,
+    ) -> u64 {
+        let planned = Self::plan(reader, requests, output).await.ok().flatten();
+        planned.map_or(0, |deletion| deletion.plan.preview(|_, _| {}).deleted)
     }
 
     /// Gives those entries their names back, after a restore that has ended early.

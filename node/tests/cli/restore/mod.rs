@@ -4,6 +4,7 @@ pub mod attributes;
 pub mod cautions;
 pub mod data_directories;
 pub mod destinations;
+mod drawn_rollbacks;
 mod everyday;
 pub mod file_types;
 pub mod finding;

@@ -54,6 +54,8 @@ fn a_rollback_puts_back_entries_of_another_kind_and_follows_no_link() {
     // A directory with a file that no backup would have is never deleted.
     put(&site("config/private.key"), "new");
     assert_eq!(roll_back("source/site", &[]).code, 3);
+    roll_back("source/site", &["--yes"]).fails(1, "invalid", &["nothing was changed"]);
+    assert!(site("current/inner").exists());
     fs::remove_file(site("config/private.key")).unwrap();
 
     let preview = roll_back("source/site", &[]).well();
@@ -62,6 +64,11 @@ fn a_rollback_puts_back_entries_of_another_kind_and_follows_no_link() {
     assert_eq!([&preview["deletion"]["deleted"], &done["deletion"]["deleted"]], [5, 5]);
     assert_same_content(&fleet.path("original"), &site(""));
     assert_eq!(fs::read_dir(fleet.path("shared")).unwrap().count(), 1);
+
+    for name in ["new", "excluded.key"] {
+        put(&site(name), "new");
+    }
+    assert_eq!(restore(&fleet, "source/site", "source/site", &["--overwrite", "if-changed"]).well()["extra"], 1);
 }
 
 #[test]
@@ -73,6 +80,10 @@ fn a_typed_name_matches_the_other_unicode_form() {
     assert_eq!(restore(&fleet, &format!("source/{COMPOSED}"), "by-address", &[]).well()["files"], 1);
     assert_eq!(restore(&fleet, "source", "by-path", &["--path", COMPOSED, "--path", "index"]).well()["files"], 2);
     assert_eq!(restore(&fleet, "source", "by-pattern", &["--include", "Pr\u{e9}s*"]).well()["files"], 1);
+
+    let typed_source = format!("sources={}", fleet.file(&format!("source/{COMPOSED}")));
+    fleet.set("cluster", &["--job", "typed", &typed_source]);
+    assert_eq!(fleet.client("a", &["backup", "--job", "typed"]).well()["files"], 1);
 
     // The newer layer must also win below a start that is typed in the other form.
     fleet

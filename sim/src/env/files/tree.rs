@@ -93,6 +93,7 @@ impl Inode {
             rdev: if let Body::Special(_, device) = self.body { device } else { 0 },
             usn: 0,
             is_cloud_only: false,
+            locks: 0,
         }
     }
 

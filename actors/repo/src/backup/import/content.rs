@@ -63,6 +63,7 @@ impl SourceFile for ImportedFile {
             rdev: 0,
             usn: 0,
             is_cloud_only: false,
+            locks: 0,
         })
     }
 

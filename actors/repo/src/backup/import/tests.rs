@@ -125,6 +125,20 @@ fn names_move_to_sources_with_different_parents() {
 }
 
 #[test]
+fn an_export_of_the_working_directory_moves_to_the_source_that_is_missing() {
+    let sources_of = |sources: &[&str]| {
+        let mut tree = ImportTree::new(UnixMillis(0));
+        tree.is_export = true;
+        for name in ["letters/one", "etc/main"] {
+            tree.add(entry(name)).unwrap();
+        }
+        ImportWalk::start(tree, &sources.iter().map(PathBuf::from).collect::<Vec<_>>(), |_| None).unwrap().2
+    };
+    assert_eq!(sources_of(&["/etc", "/home/ann"]), ["/etc", "/home/ann"].map(PathBuf::from));
+    assert_eq!(sources_of(&["/etc", "/home", "/srv"]), ["/etc/main", "/letters/one"].map(PathBuf::from));
+}
+
+#[test]
 fn a_directory_without_an_entry_is_like_the_one_on_this_machine() {
     let imported = import(&["own/", "own/implied/f"], &["/home/ann"]).unwrap();
     assert_eq!(imported.lines[..4], ["/home 755", "/home/ann 750", "/home/ann/own 700", "/home/ann/own/implied 750"]);

@@ -56,13 +56,15 @@ pub struct ImportTree {
     file_count: usize,
     /// The modification time of implied directories.
     taken_at: FileTime,
+    /// Whether the entries come from a program that has recorded their sources itself.
+    pub is_export: bool,
 }
 
 impl ImportTree {
     /// An empty tree for a snapshot of this time.
     pub fn new(taken_at: UnixMillis) -> Self {
         let taken_at = FileTime { secs: (taken_at.0 / 1000).cast_signed(), nanos: 0 };
-        let mut tree = Self { inodes: Vec::new(), root: 0, file_count: 0, taken_at };
+        let mut tree = Self { inodes: Vec::new(), root: 0, file_count: 0, taken_at, is_export: false };
         tree.root = tree.add_implied_directory();
         tree
     }
@@ -207,13 +209,35 @@ impl ImportTree {
 
     /// Finds the full path of each name in the root, as after `tar -C /srv www -C /var mail`. Returns `None` if a name
     /// fits no source or several, or would replace another entry.
-    fn match_root_names_to_sources<'a>(&self, sources: &'a [Vec<Blob>]) -> Option<BTreeMap<&'a [Blob], usize>> {
+    ///
+    /// A program that has backed up `.` has that directory's entries in the root. In its export, the names that fit
+    /// no source therefore belong to the source that is missing, if there is just one.
+    fn match_root_names_to_sources(&self, sources: &[Vec<Blob>]) -> Option<BTreeMap<Vec<Blob>, usize>> {
         if sources.len() > MATCHED_SOURCES_MAX {
             return None;
         }
         let mut inodes_by_path = BTreeMap::new();
+        let mut unmatched = Vec::new();
         for (name, &inode) in self.children(self.root)? {
-            inodes_by_path.insert(self.unique_path_in_sources(name, inode, sources)?, inode);
+            match self.unique_path_in_sources(name, inode, sources) {
+                Some(path) => _ = inodes_by_path.insert(path.to_vec(), inode),
+                None => unmatched.push((name, inode)),
+            }
+        }
+        if !unmatched.is_empty() {
+            let is_missing = |source: &&Vec<Blob>| {
+                !inodes_by_path.iter().any(|(path, &top)| {
+                    let below = source.strip_prefix(&path[..]);
+                    below.is_some_and(|names| {
+                        names.iter().try_fold(top, |inode, name| self.child(inode, name)).is_some()
+                    })
+                })
+            };
+            let missing: Vec<&Vec<Blob>> = sources.iter().filter(is_missing).collect();
+            let (true, [working_directory]) = (self.is_export, &missing[..]) else { return None };
+            for (name, inode) in unmatched {
+                inodes_by_path.insert(working_directory.iter().chain([name]).cloned().collect(), inode);
+            }
         }
 
         // A path may lie below another only if that one is a directory, and has no entry of the same name.

@@ -528,6 +528,7 @@ impl WriterState {
         let outcome = BackupOutcome {
             commit_facts: body.facts(name),
             snapshot_id: snapshot,
+            imported_paths: import.and_then(|import| import.sources.get().cloned()).unwrap_or_default(),
             stats,
             not_stored,
             problems,

@@ -77,11 +77,12 @@ impl ImportPass {
 /// Returns the walk that writes the directories.
 fn start_second_pass(
     import: &SharedImport,
-    tree: ImportTree,
+    mut tree: ImportTree,
     named_sources: &[PathBuf],
     files: &dyn Files,
     batch: &mut BatchBuilder,
 ) -> Result<ImportWalk, RepoError> {
+    tree.is_export = !import.lock_entries().must_fit_sources();
     let (walk, root, actual_sources) =
         ImportWalk::start(tree, named_sources, |path| ImportMetadata::of_local_directory(files, path))?;
     if !named_sources.is_empty() && actual_sources != named_sources && import.lock_entries().must_fit_sources() {

@@ -16,7 +16,7 @@ use crate::{
     problems::FileProblems,
     restore::{
         RestoreOutcome,
-        target::{destination, read_only::TemporarilyWritable},
+        target::{destination, locks::LiftedLock, read_only::TemporarilyWritable},
     },
 };
 
@@ -64,6 +64,7 @@ impl DeletionPlan {
         let (files, target) = (context.files.clone(), self.target.clone());
         let rename = move || {
             let (parent, name) = destination::open_parent_below(files.directory(&target)?, &from)?;
+            let _unlocked = LiftedLock::new(parent.clone())?;
             let _writable = TemporarilyWritable::new(&parent);
             parent.rename_new(name, Name::last_of(&to)?)
         };
@@ -151,6 +152,8 @@ struct DeletionDirectory {
     directory: Arc<dyn Directory>,
     original_metadata: Metadata,
     made_writable: Option<TemporarilyWritable>,
+    /// The plan removes nothing from a directory whose lock must stay.
+    unlocked: Option<LiftedLock>,
     is_changed: bool,
 }
 
@@ -161,7 +164,7 @@ impl DeletionDirectory {
         if (original_metadata.device, original_metadata.inode) != identity {
             return Err(changed_error());
         }
-        Ok(Self { directory, original_metadata, made_writable: None, is_changed: false })
+        Ok(Self { directory, original_metadata, made_writable: None, unlocked: None, is_changed: false })
     }
 
     /// Removes a file that still has the `expected` fingerprint, or an empty directory if that is `None`. Fails if the
@@ -175,6 +178,9 @@ impl DeletionDirectory {
         };
         if has_changed {
             return Err(changed_error());
+        }
+        if self.original_metadata.locks != 0 && self.unlocked.is_none() {
+            self.unlocked = LiftedLock::new(self.directory.clone())?;
         }
         self.is_changed = true;
         match self.directory.remove(name) {

@@ -16,7 +16,7 @@ use std::{
     sync::Arc,
 };
 
-use env::files::{FileTime, Kind, Metadata};
+use env::files::{FileTime, IMMUTABLE_FLAGS, Kind, Metadata};
 use protocol::{
     format::{
         manifest::Omissions,
@@ -74,6 +74,8 @@ pub struct DeletionPlan {
     pub spared_paths: Vec<(PathBuf, String)>,
     /// The paths that could not be examined, and are therefore kept.
     pub problems: FileProblems,
+    /// Whether the target has a lock or an entry of another kind, which only a dry run can show to be no obstacle.
+    pub may_be_hindered: bool,
 }
 
 #[derive(Debug)]
@@ -117,6 +119,7 @@ impl DeletionPlan {
     pub fn append(&mut self, other: Self) {
         self.steps.extend(other.steps);
         self.obstacles.extend(other.obstacles);
+        self.may_be_hindered |= other.may_be_hindered;
         self.spared_count += other.spared_count;
         self.spared_paths.extend(other.spared_paths);
         self.problems.merge(other.problems);
@@ -337,8 +340,9 @@ impl StoredDirectoryReader {
             Some(Omissions::Names(digests)) => Some(digests.into_iter().collect()),
             None => Some(BTreeSet::new()),
         };
+        let is_locked = directory.flags_on(self.view.context.files.system()) & IMMUTABLE_FLAGS != 0;
         let mut stored =
-            StoredDirectory { entries: BTreeMap::new(), omitted_digests: omitted, ignore_files: Vec::new() };
+            StoredDirectory { entries: BTreeMap::new(), omitted_digests: omitted, ignore_files: Vec::new(), is_locked };
         let EntryContent::Directory { content } = directory.what else { return Ok(stored) };
         let mut stream = DirectoryStream::new(content);
         while let Some(entry) = stream.next(&self.view.trees).await? {

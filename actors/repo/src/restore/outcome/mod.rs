@@ -76,6 +76,8 @@ pub struct RestoreOutcome {
     pub skipped_data_dirs: Vec<PathBuf>,
     /// Whether an exclusion has matched an entry, and no exception has.
     pub has_excluded: bool,
+    /// Those warnings of this run that are about patterns which seem mistyped.
+    pub pattern_warnings: Vec<String>,
 }
 
 impl RestoreOutcome {

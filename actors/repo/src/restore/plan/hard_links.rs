@@ -49,6 +49,11 @@ impl LinkSource {
         };
     }
 
+    /// Records that a dry run would replace the entry, so that its present hard links would not be links to it.
+    pub fn record_replaced(&self) {
+        self.state().restored = None;
+    }
+
     /// The location and identity of the group's first entry, or `None` if that has not been restored.
     pub fn restored_entry(&self) -> Option<(EntryDestination, InodeIdentity)> {
         let state = self.state();

@@ -5,6 +5,7 @@
 
 pub(super) mod batches;
 pub(super) mod compare;
+mod dry_run;
 pub(super) mod hard_links;
 pub(super) mod select;
 pub(super) mod size_estimate;
@@ -12,7 +13,7 @@ pub(super) mod space;
 
 use std::sync::Arc;
 
-use env::files::{Kind, Limitation, Metadata};
+use env::files::{IMMUTABLE_FLAGS, Kind, Limitation};
 use probe::Limit;
 use protocol::{
     format::tree::{Entry, EntryContent},
@@ -21,21 +22,22 @@ use protocol::{
 
 use self::{
     batches::{BatchWalker, WalkStart},
+    dry_run::DryRunReporter,
     select::RestoreSelector,
 };
 use super::{
-    OverwritePolicy, RestoreAction, RestoreListener, RestoreOutcome, RestoreRun,
+    RestoreOutcome, RestoreRun,
     attributes::{
         accounts,
         owners::OwnerMapping,
         parents,
         platform::RestorePlatforms,
         privacy::{self, Exposure},
-        privileges::{RestoreRights, SkippedAttributes},
+        privileges::SkippedAttributes,
     },
     outcome::cloud_only::CloudOnlyItems,
     pipeline::RestorePipeline,
-    steps::{PlannedPart, RestoreBatch, TargetState},
+    steps::RestoreBatch,
     survey::{TargetSurvey, journals},
     target::prepare::{self, PreparedTarget},
     write::{TargetWriter, write_failures::WriteFailures},
@@ -87,8 +89,9 @@ pub async fn set_up_and_restore(
     let overwrite = options.overwrite;
     let is_dry_run = options.dry_run.is_some();
     let platform = RestorePlatforms::new(&snapshot.manifest, run.path.as_deref(), files.system());
-    let mut prepared =
-        context.run_blocking(move || prepare::prepare_target(&files, &target_path, &options, platform)).await?;
+    let was_locked = Box::pin(is_directory_locked(&view, &snapshot, &run, is_single_file)).await;
+    let prepare = move || prepare::prepare_target(&files, &target_path, &options, platform, was_locked);
+    let mut prepared = context.run_blocking(prepare).await?;
 
     let mut owners = OwnerMapping::default();
     let mut restores_passwd = false;
@@ -222,6 +225,16 @@ async fn find_start_entry(
     Ok(start_entry)
 }
 
+/// Whether the snapshot has a lock on the directory whose entries go into the target.
+async fn is_directory_locked(view: &SnapshotView, snapshot: &Snapshot, run: &RestoreRun, is_single_file: bool) -> bool {
+    let Some(path) = run.path.as_deref().and_then(|path| if is_single_file { path.parent() } else { Some(path) })
+    else {
+        return false;
+    };
+    let directory = view.require_entry(snapshot, path).await;
+    directory.is_ok_and(|entry| entry.flags_on(view.context.files.system()) & IMMUTABLE_FLAGS != 0)
+}
+
 /// The destinations of the sources below /dev. If such a source is stored as a file, it was read from a block device.
 fn device_images(snapshot: &Snapshot, run: &RestoreRun) -> Vec<PathBuf> {
     let start = run.path.as_deref().unwrap_or(Path::new("/"));
@@ -248,15 +261,6 @@ pub struct BatchPlanner {
     /// Whether the target may not get the ACL of that directory. This is an error, because it can expose files.
     loses_target_acl: bool,
     is_done: bool,
-}
-
-/// Reports the actions of a dry run for existing files.
-struct DryRunReporter {
-    listener: RestoreListener,
-    rights: RestoreRights,
-    overwrite: OverwritePolicy,
-    /// Whether the current file, which may span batches, has been reported.
-    is_reported: bool,
 }
 
 impl BatchPlanner {
@@ -345,12 +349,7 @@ impl BatchPlanner {
             options,
             progress.clone(),
         );
-        let dry_run = options.dry_run.clone().map(|listener| DryRunReporter {
-            listener,
-            rights,
-            overwrite: options.overwrite,
-            is_reported: false,
-        });
+        let dry_run = options.dry_run.clone().map(|listener| DryRunReporter::new(listener, rights, options.overwrite));
         let mut walker = BatchWalker::new(
             context.clone(),
             target.clone(),
@@ -420,56 +419,5 @@ impl BatchPlanner {
     fn skip_unfinished_file(&mut self, survey: &mut TargetSurvey) {
         survey.skip_unfinished_file();
         self.walker.skip_unfinished_file();
-    }
-}
-
-impl DryRunReporter {
-    /// Reports what a real run would do with the batch's files, and removes them from it, so that nothing is written. A
-    /// file that spans batches is reported once.
-    fn report_and_drop_files(&mut self, batch: &mut RestoreBatch) {
-        for PlannedPart { destination, target_state, part, .. } in std::mem::take(&mut batch.parts) {
-            if part.is_first {
-                self.is_reported = false;
-            }
-            let differing = part
-                .pieces
-                .iter()
-                .filter(|file_piece| !file_piece.is_unchanged)
-                .map(|file_piece| file_piece.piece.len());
-            let differing_bytes: u64 = differing.sum();
-            batch.outcome.bytes += differing_bytes;
-
-            let has_attributes = |existing: &Metadata| {
-                destination.has_attributes(&self.rights, existing, &part.attributes).unwrap_or(false)
-            };
-            let separates_links = |existing: &Metadata| {
-                self.overwrite.separates_links(existing, &part.attributes, part.link_count, || has_attributes(existing))
-            };
-            let action = match &target_state {
-                // The survey has already reported the missing files, and passes none of them on in a dry run.
-                TargetState::New | TargetState::OtherKind(_) => Some(RestoreAction::Replaced),
-                TargetState::ExistingFile(existing) if differing_bytes > 0 || existing.len != part.file_len => {
-                    Some(RestoreAction::Replaced)
-                }
-                TargetState::ExistingFile(existing) if separates_links(existing) => Some(RestoreAction::Replaced),
-                // No part has differed, so at most the attributes would change.
-                TargetState::ExistingFile(existing) if part.is_last && !self.is_reported => {
-                    batch.outcome.unchanged += 1;
-                    if !has_attributes(existing) {
-                        self.listener.report(RestoreAction::Adjusted, &destination.path);
-                    }
-                    None
-                }
-                TargetState::ExistingFile(_) => None,
-            };
-
-            if let Some(action) = action
-                && !self.is_reported
-            {
-                self.is_reported = true;
-                batch.outcome.files += 1;
-                self.listener.report(action, &destination.path);
-            }
-        }
     }
 }

@@ -231,7 +231,8 @@ impl SpaceNeeds {
     }
 }
 
-/// The device number and the free space of a directory's file system. Blocks.
+/// The pool or device number, and the free space, of a directory's file system. Blocks.
 fn file_system_of(directory: &dyn Directory) -> Option<(u64, u64)> {
-    Some((directory.metadata().ok()?.device, directory.free_space().unwrap_or(u64::MAX)))
+    let device = directory.shared_pool().or(directory.metadata().ok().map(|metadata| metadata.device))?;
+    Some((device, directory.free_space().unwrap_or(u64::MAX)))
 }

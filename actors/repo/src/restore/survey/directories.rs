@@ -7,7 +7,7 @@ use std::io;
 use env::files::{Attributes, Kind};
 use protocol::path::{Path, PathBuf};
 
-use super::{DestinationState, DirectoryState, SurveyFrame, TargetSurvey, journals::JournalTracker};
+use super::{DestinationState, DirectoryLock, DirectoryState, SurveyFrame, TargetSurvey, journals::JournalTracker};
 use crate::restore::{
     RestoreAction,
     plan::select::SelectionVerdict,
@@ -15,6 +15,7 @@ use crate::restore::{
     target::{
         case_sensitivity::{self, NameCollisionGuard},
         destination::EntryDestination,
+        locks::{self, LiftedLock},
         read_only::OWNER_BITS,
     },
     toctou_guard::{self, EntrySwapRisk, KeptAttributes, SwapRisk},
@@ -23,7 +24,9 @@ use crate::restore::{
 impl TargetSurvey {
     /// Enters a directory. If it cannot be opened or created, its subtree is skipped.
     pub(super) fn enter_directory(&mut self, path: PathBuf, wanted: &Attributes, verdict: SelectionVerdict) {
-        let (state, kept, entry_swap_risk) = self.open_or_create(&path, wanted, verdict).unwrap_or_else(|error| {
+        let mut lock = DirectoryLock::None;
+        let opened = self.open_or_create(&path, wanted, verdict, &mut lock);
+        let (state, kept, entry_swap_risk) = opened.unwrap_or_else(|error| {
             self.outcome.record_failure(&path, &error, "nothing in it was restored: ");
             (DirectoryState::Blocked, None, EntrySwapRisk::SEVERAL)
         });
@@ -49,6 +52,7 @@ impl TargetSurvey {
             entry_swap_risk,
             is_given_away,
             has_server_tables: false,
+            lock,
         });
     }
 
@@ -67,12 +71,13 @@ impl TargetSurvey {
         path: &Path,
         wanted: &Attributes,
         verdict: SelectionVerdict,
+        lock: &mut DirectoryLock,
     ) -> io::Result<(DirectoryState, Option<KeptAttributes>, EntrySwapRisk)> {
         let mut action = RestoreAction::Made;
         let destination = match self.inspect(path, None)? {
             DestinationState::Blocked => return Ok((DirectoryState::Blocked, None, EntrySwapRisk::SEVERAL)),
             DestinationState::Taken(destination, existing) if existing.kind == Kind::Directory => {
-                return self.open_existing(&destination, wanted, verdict);
+                return self.open_existing(&destination, wanted, verdict, lock);
             }
             DestinationState::Taken(_, existing) if self.overwrite.keeps_entry(&existing, wanted) => {
                 self.report_if_dry_run(RestoreAction::Kept, path);
@@ -88,14 +93,18 @@ impl TargetSurvey {
                 );
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
             }
-            DestinationState::Taken(destination, _) => {
+            DestinationState::Taken(destination, existing) => {
+                self.require_unlocked(Some(&existing), wanted)?;
                 action = RestoreAction::Replaced;
                 if self.dry_run.is_none() {
                     destination.remove()?;
                 }
                 Some(destination)
             }
-            DestinationState::Free(destination) => destination,
+            DestinationState::Free(destination) => {
+                self.require_unlocked(None, wanted)?;
+                destination
+            }
         };
 
         match destination {
@@ -124,6 +133,7 @@ impl TargetSurvey {
         destination: &EntryDestination,
         wanted: &Attributes,
         verdict: SelectionVerdict,
+        lock: &mut DirectoryLock,
     ) -> io::Result<(DirectoryState, Option<KeptAttributes>, EntrySwapRisk)> {
         let path = &destination.path;
         let mut directory = destination.directory.directory(destination.name()?)?;
@@ -141,12 +151,22 @@ impl TargetSurvey {
             SelectionVerdict::Selected | SelectionVerdict::Excluded => None,
         };
         let is_meant_to_stay = policy_keeps || kept_as_ancestor.is_some();
-        let kept = kept_as_ancestor.or(kept_by_guard);
+        let mut kept = kept_as_ancestor.or(kept_by_guard);
+        if locks::stays_locked(&existing, wanted) {
+            *lock = DirectoryLock::Stays;
+            let differs =
+                kept.is_none() && !toctou_guard::has_wanted_access(&*directory, &self.rights, &existing, wanted);
+            kept = Some(KeptAttributes { attributes: None, problem: differs.then_some(locks::LOCKED) });
+        } else if existing.locks != 0 && self.dry_run.is_none() {
+            *lock = LiftedLock::new(directory.clone())?.map_or(DirectoryLock::None, DirectoryLock::Lifted);
+        }
         // A directory that will get the snapshot's permissions must not be more open than those while it is filled.
         match (&kept, &self.dry_run) {
             (None, None) => toctou_guard::restrict_until_finished(&*directory, &self.rights, wanted, path),
             (None, Some(listener)) => {
-                if !toctou_guard::has_wanted_access(&*directory, &self.rights, &existing, wanted) {
+                if !toctou_guard::has_wanted_access(&*directory, &self.rights, &existing, wanted)
+                    || locks::lacks_lock(&existing, wanted)
+                {
                     listener.report(RestoreAction::Adjusted, path);
                 }
             }
@@ -170,14 +190,14 @@ impl TargetSurvey {
     /// Leaves the current directory, and returns the step that sets its attributes once its files are written. There is
     /// none in a dry run, or if the directory was skipped.
     pub(super) fn leave_directory(&mut self, wanted: Attributes) -> Option<FollowUpStep> {
-        let SurveyFrame { path, state, kept_attributes: kept, mut journals, .. } = self.stack.pop()?;
+        let SurveyFrame { path, state, kept_attributes: kept, mut journals, lock, .. } = self.stack.pop()?;
         self.outcome.stale_journals.extend(journals.take_stale());
         let (DirectoryState::Existing(directory) | DirectoryState::Fresh(directory)) = state else { return None };
         if let Some(problem) = kept.as_ref().and_then(|kept| kept.problem) {
             self.outcome.problems.add(&path, problem);
         }
-        self.dry_run
-            .is_none()
-            .then(|| FollowUpStep::FinishDirectory(directory, path, kept.map_or(Some(wanted), |kept| kept.attributes)))
+        let attributes = kept.map_or(Some(wanted), |kept| kept.attributes);
+        let unlocked = if let DirectoryLock::Lifted(lifted) = lock { Some(lifted) } else { None };
+        self.dry_run.is_none().then(|| FollowUpStep::FinishDirectory(directory, path, attributes, unlocked))
     }
 }

@@ -81,6 +81,7 @@ impl TargetSurvey {
                 Ok(target_state.map(|target_state| (destination, target_state)))
             }
             DestinationState::Free(destination) => {
+                self.require_unlocked(None, &part.attributes)?;
                 if self.report_if_dry_run(RestoreAction::Made, path) {
                     self.outcome.files += 1;
                     self.outcome.bytes += part.file_len;
@@ -153,10 +154,17 @@ impl TargetSurvey {
             self.record_kept(&destination.path, part.file_len);
             return Ok(None);
         }
+        // A locked file that seems to be the snapshot's is no obstacle, and is compared as usual.
+        if let Err(locked) = self.require_unlocked(Some(&existing), &part.attributes) {
+            let has_size = existing.kind == Kind::File && existing.len == part.file_len;
+            if !has_size || !destination.has_attributes(&self.rights, &existing, &part.attributes)? {
+                return Err(locked);
+            }
+        }
         if existing.kind != Kind::File {
             destination::check_not_device(&existing, part.is_image)?;
-            if existing.kind == Kind::Directory && !destination.is_empty_directory()? {
-                return Err(destination::explain_non_empty_directory(io::ErrorKind::DirectoryNotEmpty.into()));
+            if existing.kind == Kind::Directory {
+                destination.require_empty_directory()?;
             }
             return Ok(Some(TargetState::OtherKind(existing.kind)));
         }

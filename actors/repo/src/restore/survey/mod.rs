@@ -29,6 +29,7 @@ use super::{
         case_sensitivity::NameCollisionGuard,
         data_dirs::DataDirGuard,
         destination::{self, EntryDestination, InodeIdentity},
+        locks::{self, LiftedLock},
         prepare::PreparedTarget,
     },
     toctou_guard::{EntrySwapRisk, KeptAttributes},
@@ -70,6 +71,15 @@ struct SurveyFrame {
     is_given_away: bool,
     /// Whether it gets the system tables of a MariaDB or MySQL server. A dump beside those is a leftover.
     has_server_tables: bool,
+    lock: DirectoryLock,
+}
+
+/// The lock of a directory in the target.
+enum DirectoryLock {
+    None,
+    Lifted(LiftedLock),
+    /// No name in it can be created or replaced.
+    Stays,
 }
 
 /// The state of a directory in the target.
@@ -117,6 +127,7 @@ impl TargetSurvey {
                 entry_swap_risk: prepared.entry_swap_risk,
                 is_given_away,
                 has_server_tables: false,
+                lock: DirectoryLock::None,
             }],
             unfinished_file: None,
             resumable: None,
@@ -190,6 +201,18 @@ impl TargetSurvey {
         self.dry_run.is_some()
     }
 
+    /// Fails if a lock forbids creating or replacing an entry of the directory that was entered last. A dry run and a
+    /// real one both ask here, so that they agree.
+    fn require_unlocked(&self, existing: Option<&Metadata>, wanted: &Attributes) -> io::Result<()> {
+        if existing.is_some_and(|existing| locks::stays_locked(existing, wanted)) {
+            return Err(locks::locked_error(locks::LOCKED));
+        }
+        if self.stack.last().is_some_and(|frame| matches!(frame.lock, DirectoryLock::Stays)) {
+            return Err(locks::locked_error(locks::IN_LOCKED_DIRECTORY));
+        }
+        Ok(())
+    }
+
     /// Finds out whether `path`, in the directory that was entered last, is free, taken or blocked. `link_source` is
     /// given if the entry is the first name of a file with hard links.
     fn inspect(&mut self, path: &Path, link_source: Option<&LinkSource>) -> io::Result<DestinationState> {
@@ -238,7 +261,7 @@ impl TargetSurvey {
             _ => self.inspect(&path, None),
         };
 
-        let action = match inspection {
+        let existing = match inspection {
             Ok(DestinationState::Blocked) => return None,
             Ok(DestinationState::Taken(_, existing))
                 if self.overwrite.keeps_file(&existing, &link.attributes, link.len) =>
@@ -246,19 +269,30 @@ impl TargetSurvey {
                 self.record_kept(&path, 0);
                 return None;
             }
-            Ok(DestinationState::Taken(_, existing)) => match link.source.restored_entry() {
-                // It is linked already.
-                Some((_, source_identity)) if source_identity == InodeIdentity::of(&existing) => None,
-                _ => Some(RestoreAction::Replaced),
-            },
-            _ => Some(RestoreAction::Made),
+            Ok(DestinationState::Taken(destination, existing)) => {
+                if link.source.restored_entry().is_some_and(|(_, source)| source == InodeIdentity::of(&existing)) {
+                    // Only the comparison shows whether the file that it is linked to stays.
+                    return Some(FollowUpStep::HardLink(destination, link));
+                }
+                if existing.kind == Kind::Directory
+                    && let Err(error) = destination.require_empty_directory()
+                {
+                    self.outcome.record_failure(&path, &error, "");
+                    return None;
+                }
+                Some(existing)
+            }
+            _ => None,
         };
 
-        if let Some(action) = action {
-            self.outcome.others += 1;
-            self.report_if_dry_run(action, &path);
+        if let Err(error) = self.require_unlocked(existing.as_ref(), &link.attributes) {
+            self.outcome.record_failure(&path, &error, "");
         } else {
-            self.outcome.unchanged += 1;
+            self.outcome.others += 1;
+            self.report_if_dry_run(
+                if existing.is_some() { RestoreAction::Replaced } else { RestoreAction::Made },
+                &path,
+            );
         }
         None
     }
@@ -295,14 +329,22 @@ impl TargetSurvey {
                     self.outcome.unchanged += 1;
                     return self.update_attributes(&destination, &existing, wanted, link_source);
                 }
-                (Some(destination), Some(existing.kind))
+                (Some(destination), Some(existing))
             }
         };
+        self.require_unlocked(existing.as_ref(), wanted)?;
+        let existing = existing.map(|existing| existing.kind);
+        if let Some(destination) = &destination
+            && existing == Some(Kind::Directory)
+        {
+            destination.require_empty_directory()?;
+        }
 
         // A dry run counts the entry here, and a real run once it has created it.
         self.outcome.others += u64::from(self.dry_run.is_some());
         let action = if existing.is_some() { RestoreAction::Replaced } else { RestoreAction::Made };
         if self.report_if_dry_run(action, path) {
+            link_source.inspect(|link_source| link_source.record_replaced());
             return Ok(());
         }
         let Some(destination) = destination else { return Ok(()) };

@@ -13,7 +13,10 @@ use protocol::{
     path::{OsStrExt as _, OsString, Path, PathBuf},
 };
 
-use super::case_sensitivity;
+use super::{
+    case_sensitivity,
+    locks::{self, LiftedLock},
+};
 use crate::restore::attributes::privileges::RestoreRights;
 
 /// Longest name of most file systems, in bytes.
@@ -85,8 +88,23 @@ impl EntryDestination {
         Ok(has_attributes(&*self.open_unchanged(existing)?, rights, existing, wanted))
     }
 
-    pub fn is_empty_directory(&self) -> io::Result<bool> {
-        Ok(self.directory.directory(self.name()?)?.names()?.is_empty())
+    /// Unlocks the existing entry until the result is dropped, or fails if its lock must stay.
+    pub fn unlock(&self, existing: &Metadata, wanted: &Attributes) -> io::Result<Option<LiftedLock>> {
+        if existing.locks == 0 {
+            return Ok(None);
+        }
+        if locks::stays_locked(existing, wanted) {
+            return Err(locks::locked_error(locks::LOCKED));
+        }
+        LiftedLock::new(self.open_verified(InodeIdentity::of(existing))?.into())
+    }
+
+    /// Fails if the directory that is in the way has entries.
+    pub fn require_empty_directory(&self) -> io::Result<()> {
+        if self.directory.directory(self.name()?)?.names()?.is_empty() {
+            return Ok(());
+        }
+        Err(explain_non_empty_directory(io::ErrorKind::DirectoryNotEmpty.into()))
     }
 
     pub fn open(&self) -> io::Result<Box<dyn SourceFile>> {

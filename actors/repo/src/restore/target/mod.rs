@@ -6,5 +6,6 @@
 pub(super) mod case_sensitivity;
 pub(super) mod data_dirs;
 pub(super) mod destination;
+pub(super) mod locks;
 pub(super) mod prepare;
 pub(super) mod read_only;

@@ -12,7 +12,12 @@ use env::{
 };
 use protocol::{path::Path, system::System};
 
-use super::{data_dirs::DataDirGuard, destination::EntryDestination, read_only::TemporarilyWritable};
+use super::{
+    data_dirs::DataDirGuard,
+    destination::EntryDestination,
+    locks::{self, LiftedLock},
+    read_only::TemporarilyWritable,
+};
 use crate::{
     error::RepoError,
     restore::{
@@ -45,6 +50,8 @@ pub struct PreparedTarget {
     pub data_dir_guard: DataDirGuard,
     /// Set if the target is read-only, and was made writable for this restore.
     pub made_writable: Option<TemporarilyWritable>,
+    /// Set if the target is locked, and was unlocked for this restore.
+    _unlocked: Option<LiftedLock>,
     /// The directories that were created, outermost first. The last one is the target.
     pub created_directories: Vec<Arc<dyn Directory>>,
 }
@@ -136,7 +143,7 @@ impl PreparedTarget {
             (Some(_), _) => {}
             (None, Some(listener)) => {
                 let differs = |existing| !toctou_guard::has_wanted_access(directory, &self.rights, existing, wanted);
-                if existing.is_some_and(differs) {
+                if existing.is_some_and(|existing| differs(existing) || locks::lacks_lock(existing, wanted)) {
                     listener.report(RestoreAction::Adjusted, target);
                 }
             }
@@ -219,11 +226,13 @@ fn target_error(target: &Path, error: io::Error) -> RepoError {
 }
 
 /// Creates the target directory, or checks that the existing one may be used. A dry run creates nothing.
+/// `was_locked` says whether the snapshot has a lock on the directory that the target stands for.
 pub fn prepare_target(
     files: &Arc<dyn Files>,
     target: &Path,
     options: &RestoreOptions,
     platform: RestorePlatforms,
+    was_locked: bool,
 ) -> Result<PreparedTarget, RepoError> {
     let overwrite = options.overwrite;
     let is_dry_run = options.dry_run.is_some();
@@ -265,6 +274,18 @@ pub fn prepare_target(
     let mut has_only_lost_found = true;
     let mut made_writable = None;
     let mut created = Vec::new();
+    let mut unlocked = None;
+    if directory.metadata().is_ok_and(|deepest| deepest.locks != 0) {
+        if !missing.is_empty() {
+            return Err(to_target_error(locks::locked_error(locks::IN_LOCKED_DIRECTORY)));
+        }
+        if !(was_locked && has_root_privileges) {
+            return Err(to_target_error(locks::locked_error(locks::LOCKED)));
+        }
+        if !is_dry_run {
+            unlocked = LiftedLock::new(directory.clone()).map_err(to_target_error)?;
+        }
+    }
     if missing.is_empty() {
         existing = Some(directory.metadata().map_err(to_target_error)?);
         // Root needs no permission.
@@ -315,6 +336,7 @@ pub fn prepare_target(
         has_only_lost_found,
         data_dir_guard,
         made_writable,
+        _unlocked: unlocked,
         created_directories: created,
     })
 }

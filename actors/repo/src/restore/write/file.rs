@@ -360,6 +360,7 @@ impl PartWriter {
             // A foreign file is replaced rather than modified.
             return Ok(false);
         } else {
+            let _unlocked = planned.destination.unlock(existing, wanted)?;
             handle.set_attributes(wanted)
         };
 
@@ -422,10 +423,14 @@ impl PartWriter {
         if let TargetState::OtherKind(Kind::Directory) = planned.target_state {
             planned.destination.remove().map_err(destination::explain_non_empty_directory)?;
         }
-        match planned.target_state {
+        match &planned.target_state {
             // An entry that has appeared since the survey must not be overwritten.
             TargetState::New => temporary.rename_if_free(&planned.destination),
-            TargetState::ExistingFile(_) | TargetState::OtherKind(_) => temporary.rename(&planned.destination),
+            TargetState::OtherKind(_) => temporary.rename(&planned.destination),
+            TargetState::ExistingFile(existing) => {
+                let _unlocked = planned.destination.unlock(existing, &planned.part.attributes)?;
+                temporary.rename(&planned.destination)
+            }
         }
     }
 

@@ -146,7 +146,7 @@ impl TargetWriter {
                 });
                 (destination.path, linked)
             }
-            FollowUpStep::FinishDirectory(directory, path, attributes) => {
+            FollowUpStep::FinishDirectory(directory, path, attributes, _unlocked) => {
                 self.collision_guards.remove(&path);
                 let metadata = directory.metadata();
                 if let Ok(metadata) = &metadata {
@@ -214,11 +214,10 @@ impl TargetWriter {
                 self.outcome.unchanged += 1;
                 return Ok(());
             }
-            Some(existing) if existing.kind == Kind::Directory && !destination.is_empty_directory()? => {
-                return Err(destination::explain_non_empty_directory(io::ErrorKind::DirectoryNotEmpty.into()));
-            }
             existing => {
                 let source_handle = source.open_verified(identity)?;
+                let _unlocked_source = source.unlock(&source_handle.metadata()?, &link.attributes)?;
+                let _unlocked = existing.as_ref().map(|old| destination.unlock(old, &link.attributes)).transpose()?;
                 let link_or_copy = |destination: &EntryDestination| match destination
                     .directory
                     .hard_link(destination.name()?, &*source_handle)

@@ -77,6 +77,7 @@ impl Generated {
             rdev: 0,
             usn: 0,
             is_cloud_only: false,
+            locks: 0,
         }
     }
 }

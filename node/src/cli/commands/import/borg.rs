@@ -1,11 +1,11 @@
-//! `nuthatch import borg`, which reads a Borg 1 repository through `borg list` and `borg export-tar`.
+//! `nuthatch import borg`, which reads a Borg 1 repository through `borg list`, `borg debug dump-archive` and
+//! `borg export-tar`.
 
 use std::{
-    collections::BTreeSet,
-    ffi::{OsStr, OsString},
-    fs,
-    io::{self, BufRead},
-    os::unix::ffi::OsStrExt as _,
+    cell::OnceCell,
+    ffi::OsString,
+    fs, io,
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -23,14 +23,15 @@ use serde::Deserialize;
 use tempfile::TempDir;
 
 use super::{
+    borg_items::BorgArchiveSurvey,
     history,
     history::{HistoryArgs, HistoryImportReport, ImportableHistory, OldSnapshot},
     program,
     program::ProgramArgs,
 };
 
-/// An archive with more sources was made from a list of files. Their common parent is recorded instead.
-const SOURCES_MAX: usize = 64;
+/// The time for which a backup to a remote repository may delay the import.
+const LOCK_WAIT_SECS: &str = "3600";
 /// The file error for a file that `borg check --repair` has patched.
 const BROKEN_FILE_REASON: &str = "Borg has lost some of its data, and exports zeros in its place";
 /// The options of `borg create` whose value is no source. The value of another option counts as one, which at worst
@@ -44,13 +45,13 @@ const OPTIONS_THAT_HIDE_SOURCES: [&str; 3] = ["--pattern", "--paths-from-", "--c
 /// Import the archives of a Borg repository.
 ///
 /// Runs Borg 1.2 or 1.4, which must be installed, and stores each archive with its original time, host and paths, oldest
-/// first. Its name and comment become the description. The repository is only read, and is not locked: do not run `borg
-/// compact` meanwhile. Run the command again to continue an interrupted import or to add new archives.
+/// first. Its name and comment become the description. The repository is only read: do not run `borg
+/// compact` meanwhile. A remote one is locked while an archive's items are listed. Run the command again to continue an interrupted import or to add new archives.
 ///
 /// Borg finds its repository and passphrase as usual. Set BORG_PASSCOMMAND or BORG_PASSPHRASE, or it asks for the
 /// passphrase twice for each archive.
 ///
-/// Borg's export leaves out extended attributes, ACLs and file flags, stores holes as zeros, and cuts times to seconds.
+/// Borg's export leaves out file flags, stores holes as zeros, and cuts times to seconds.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<HistoryImportReport>("\
 Examples:
@@ -76,7 +77,7 @@ pub async fn run(args: ImportBorgArgs, output: CommandOutput) -> Result<CommandE
         copy_security_records(&security, &scratch.path().join("security"))
             .map_err(|error| CliError::file("copy", &security, &error))?;
     }
-    history::run(&BorgHistory { args: &args, scratch }, &args.history, output).await
+    history::run(&BorgHistory { args: &args, scratch, location: OnceCell::new() }, &args.history, output).await
 }
 
 /// The directory in which Borg remembers the repositories that it has seen.
@@ -109,6 +110,13 @@ fn copy_security_records(from: &Path, to: &Path) -> io::Result<()> {
 #[derive(Deserialize)]
 struct BorgList {
     archives: Vec<BorgArchive>,
+    repository: BorgRepository,
+}
+
+#[derive(Deserialize)]
+struct BorgRepository {
+    /// An absolute path, or a URL.
+    location: PathBuf,
 }
 
 #[derive(Deserialize)]
@@ -157,10 +165,19 @@ impl BorgArchive {
 struct BorgHistory<'a> {
     args: &'a ImportBorgArgs,
     scratch: TempDir,
+    /// The repository's location, once it has been listed.
+    location: OnceCell<PathBuf>,
 }
 
 impl BorgHistory<'_> {
+    /// A command that takes no lock.
     fn command(&self, words: &[&str]) -> Command {
+        let mut command = self.base_command();
+        command.arg("--bypass-lock").args(words);
+        command
+    }
+
+    fn base_command(&self) -> Command {
         let mut command = self.args.program.command("borg");
         if let Some(repo) = &self.args.repo {
             command.env("BORG_REPO", repo);
@@ -168,8 +185,30 @@ impl BorgHistory<'_> {
         command.env("BORG_SECURITY_DIR", self.scratch.path().join("security"));
         command.env("BORG_CACHE_DIR", self.scratch.path().join("cache"));
         // Borg prints local times without their offset.
-        command.env("TZ", "UTC").arg("--bypass-lock").args(words);
+        command.env("TZ", "UTC");
         command
+    }
+
+    /// The command that prints the items of an archive. Borg insists on a lock for it, so a local repository, which
+    /// may be read-only, is reached through a directory of links.
+    fn dump_command(&self, archive: &str) -> io::Result<(Command, TempDir)> {
+        let mut command = self.base_command();
+        command.args(["--lock-wait", LOCK_WAIT_SECS, "debug", "dump-archive", archive, "-"]);
+        let scratch = tempfile::tempdir_in(&self.scratch)?;
+        if let Some(repository) = self.location.get().filter(|location| location.is_absolute()) {
+            let linked = scratch.path().join("repository");
+            fs::create_dir(&linked)?;
+            for entry in fs::read_dir(repository)? {
+                let name = entry?.file_name();
+                if !name.as_encoded_bytes().starts_with(b"lock.") {
+                    symlink(repository.join(&name), linked.join(&name))?;
+                }
+            }
+            // The list has already shown that this is the repository which Borg knows.
+            command.env("BORG_REPO", linked).env("BORG_SECURITY_DIR", scratch.path().join("security"));
+            command.env("BORG_UNKNOWN_UNENCRYPTED_REPO_ACCESS_IS_OK", "yes");
+        }
+        Ok((command, scratch))
     }
 }
 
@@ -180,15 +219,13 @@ impl ImportableHistory for BorgHistory<'_> {
     }
 
     fn export_limitations(&self) -> Option<&'static str> {
-        Some(
-            "Borg's export leaves out extended attributes, ACLs and file flags, stores holes as zeros, and cuts times \
-             to seconds.",
-        )
+        Some("Borg's export leaves out file flags, stores holes as zeros, and cuts times to seconds.")
     }
 
     async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError> {
         let command = self.command(&["list", "--json", "--format", "{hostname}{comment}{command_line}"]);
         let list: BorgList = program::read_json(env, command).await?;
+        self.location.get_or_init(|| list.repository.location);
         let convert = |archive: BorgArchive| -> Result<OldSnapshot, CliError> {
             let taken_at =
                 program::parse_time(&archive.start).or_else(|_| program::parse_time(&format!("{}Z", archive.start)))?;
@@ -213,52 +250,19 @@ impl ImportableHistory for BorgHistory<'_> {
     async fn open(&self, env: &Env, snapshot: &mut OldSnapshot) -> Result<Box<dyn EntrySource>, CliError> {
         // Borg expands placeholders such as {now} in the name of an archive.
         let archive = format!("::{}", snapshot.name.replace('{', "{{").replace('}', "}}"));
-        let items = self.command(&["list", "--format", "{health}/{bpath}{NUL}", &archive]);
-        let survey = program::read_output(env, items, survey_archive).await?;
+        let (items, _links) = self
+            .dump_command(&archive)
+            .map_err(|error| CliError::file("link the repository into", self.scratch.path(), &error))?;
+        let survey = program::read_output(env, items, BorgArchiveSurvey::read).await?;
         snapshot.sources = survey.sources.into_iter().collect();
         let export = program::start_export(env, self.command(&["export-tar", &archive, "-"])).await?;
         let broken = survey.broken_files.into_iter().map(|path| problem_entry(path, BROKEN_FILE_REASON.into()));
-        Ok(Box::new(TarReader::of_export(export, survey.item_count).starting_with(broken.collect())))
+        Ok(Box::new(
+            TarReader::of_export(export, survey.item_count)
+                .with_records(survey.records)
+                .starting_with(broken.collect()),
+        ))
     }
-}
-
-/// The facts about an archive that its export does not have, or has too late.
-#[derive(Debug, Default)]
-struct BorgArchiveSurvey {
-    /// Borg does not record its sources, and they determine the series before the export is read.
-    sources: BTreeSet<PathBuf>,
-    /// Files with lost data.
-    broken_files: Vec<PathBuf>,
-    /// The number of items, each of which is an entry of the export.
-    item_count: u64,
-}
-
-/// Reads NUL-separated items of the form `HEALTH/PATH`, and derives the archive's sources: the items that lie below no
-/// other item. More than `SOURCES_MAX` sources are replaced by their common parent.
-fn survey_archive(items: impl BufRead) -> io::Result<BorgArchiveSurvey> {
-    let mut survey = BorgArchiveSurvey::default();
-    for item in items.split(0) {
-        let item = item?;
-        survey.item_count += 1;
-        let slash = item.iter().position(|byte| *byte == b'/');
-        let (health, path) = item.split_at(slash.ok_or_else(|| io::Error::other("cannot understand Borg's list"))?);
-        let path: PathBuf = Path::new(OsStr::from_bytes(path)).components().collect();
-        if health == b"broken" {
-            survey.broken_files.push(path.clone());
-        }
-        if path.ancestors().any(|parent| survey.sources.contains(parent)) {
-            continue;
-        }
-        survey.sources.retain(|source| !source.starts_with(&path));
-        survey.sources.insert(path.clone());
-        if survey.sources.len() > SOURCES_MAX {
-            let common = path
-                .ancestors()
-                .find(|parent| survey.sources.iter().all(|other_source| other_source.starts_with(parent)));
-            survey.sources = common.map(Path::to_owned).into_iter().collect();
-        }
-    }
-    Ok(survey)
 }
 
 #[cfg(test)]
@@ -284,15 +288,5 @@ mod tests {
         for absolute in ["/photos", "/photos /etc --exclude cache", "--stats -C zstd /photos"] {
             assert_eq!(series(absolute), "photos-*", "{absolute}");
         }
-    }
-
-    #[test]
-    fn sources_are_the_outermost_items() {
-        let found = survey_archive(&b"healthy/etc\0broken/etc/a\0healthy/srv/www\0healthy/srv/www/b\0"[..]).unwrap();
-        assert_eq!(Vec::from_iter(found.sources), ["/etc", "/srv/www"].map(PathBuf::from));
-        assert_eq!(found.broken_files, [Path::new("/etc/a")]);
-        assert_eq!(Vec::from_iter(survey_archive(&b"healthy/.\0healthy/a\0"[..]).unwrap().sources), [Path::new("/")]);
-        let files: String = (0..200).map(|number| format!("healthy/srv/{number}\0")).collect();
-        assert_eq!(Vec::from_iter(survey_archive(files.as_bytes()).unwrap().sources), [Path::new("/srv")]);
     }
 }

@@ -253,6 +253,7 @@ impl ImportableHistory for KopiaHistory<'_> {
             let tag = |(key, value): (String, String)| format!("{}:{value}", key.strip_prefix("tag:").unwrap_or(&key));
             self.roots.borrow_mut().extend(snapshot.root_entry.map(|root| (snapshot.id.clone(), root)));
             snapshots.push(OldSnapshot {
+                stored_paths: None,
                 // `kopia restore` accepts no prefix of an id.
                 name: snapshot.id.clone(),
                 id: snapshot.id,

@@ -1,6 +1,7 @@
 //! `nuthatch import`: turns tar archives and the backups of other programs into snapshots.
 
 mod borg;
+mod borg_items;
 mod history;
 mod kopia;
 mod nuthatch_v1;

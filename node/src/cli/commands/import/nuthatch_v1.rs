@@ -109,6 +109,7 @@ fn to_old_snapshot(V1Snapshot { id, is_complete, manifest, .. }: &V1Snapshot) ->
         tags.push(PARTIAL_TAG.to_owned());
     }
     OldSnapshot {
+        stored_paths: None,
         id: id.clone(),
         name: id.chars().take(8).collect(),
         // A part must not become newer than the complete snapshot of the same backup.

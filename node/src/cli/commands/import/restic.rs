@@ -181,6 +181,7 @@ impl ImportableHistory for ResticHistory<'_> {
                 taken_at: program::parse_time(&snapshot.time)?,
                 host: snapshot.hostname,
                 sources: snapshot.paths.iter().flatten().map(|path| program::source_path(path)).collect(),
+                stored_paths: None,
                 series: String::new(),
                 tags: snapshot.tags.unwrap_or_default(),
                 pins: Vec::new(),

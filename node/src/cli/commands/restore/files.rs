@@ -57,11 +57,22 @@ pub(super) async fn restore(
         limits: args.download.limits(),
     };
 
+    let may_have_extra = args.overwrite.is_some()
+        && !args.delete
+        && !args.read.is_through_agent()
+        && target::is_occupied(session.env(), target).await;
+    let mut rollback = request.clone();
+    rollback.options.is_followed_by_deletion = true;
+
     let requests = state.split_request(request);
     let deletion = RestoreDeletion::plan(reader, &requests, output).await?;
     let resume = resume_advice(args, &state);
     let (mut outcome, seconds, progress) =
         run_restore(session, reader, args, requests, deletion.as_ref(), &resume, output).await?;
+    let mut extra = 0;
+    if may_have_extra {
+        extra = Box::pin(RestoreDeletion::count_extra(reader, &state.split_request(rollback), output)).await;
+    }
     drop(locked_reader);
     if !args.include.is_empty() && outcome.is_empty() && outcome.directories == 0 && state.layers.len() > 1 {
         return Err(CliError::not_found("nothing was restored: --include selects nothing in these snapshots"));
@@ -78,6 +89,7 @@ pub(super) async fn restore(
     let report = RestoreCommandReport {
         deletion: deletion.as_ref(),
         layers,
+        extra,
         ..RestoreCommandReport::new(session, snapshot, &outcome, seconds)
     };
     let has_failed = report.failure.is_some();
@@ -85,6 +97,10 @@ pub(super) async fn restore(
         let verdict = verdict_text(&outcome, target, args.dry_run);
         match &deletion {
             Some(deletion) => format!("{verdict}\n{}", deletion.text()),
+            None if extra > 0 => format!(
+                "{verdict}\nThe destination keeps {} that the snapshot lacks. To list them, add --delete",
+                human::counted(extra, "item")
+            ),
             None => verdict,
         }
     });
@@ -154,7 +170,7 @@ async fn run_restore(
         session.cautions.show_worded(target::shortage_warning(&shortage));
     }
     if let Some(deletion) = deletion {
-        deletion.clear_way(&mut requests).await?;
+        deletion.clear_way(reader, &mut requests, output).await?;
     }
     let progress = Arc::new(RunProgress::default());
     let cancel = CancellationToken::new();

@@ -23,6 +23,7 @@ pub(super) struct RestoreCommandReport<'a> {
     pub(super) complete: bool,
     pub(super) larger_snapshots: Vec<String>,
     pub(super) layers: Vec<RestoredPart>,
+    pub(super) extra: u64,
     #[serde(flatten)]
     pub(super) stats: RestoreStatsJson,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -46,6 +47,7 @@ impl RestoreCommandReport<'_> {
                 && !session.cautions.is_incomplete(),
             larger_snapshots: session.cautions.larger_snapshots().iter().map(ToString::to_string).collect(),
             layers: Vec::new(),
+            extra: 0,
             stats: summary::json(outcome, seconds),
             deletion: None,
             failure: total_failure(outcome),

@@ -342,7 +342,7 @@ fn a_history_of_borg_restores_as_borg_restores_it() {
         borg(target, &["extract", &format!("::{name}")]);
         target.join(&fleet.file("source")[1..])
     };
-    let lose = |tree: &mut Tree| tree.values_mut().for_each(|seen| (seen.mtime.1, seen.xattrs) = (0, [None, None]));
+    let lose = |tree: &mut Tree| tree.values_mut().for_each(|seen| seen.mtime.1 = 0);
     let listed = import_history(&fleet, "borg", &environment, back_up, restore, lose);
     assert_eq!(listed[0]["description"], "day0: note");
 }

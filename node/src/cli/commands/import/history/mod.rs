@@ -69,6 +69,8 @@ pub struct OldSnapshot {
     pub host: String,
     /// The absolute paths that it was made from.
     pub sources: Vec<PathBuf>,
+    /// The paths that its import has, if they are known. They differ if its entries did not fit the sources.
+    pub stored_paths: Option<Vec<PathBuf>>,
     /// Separates histories that have the same host and sources, so that retention does not keep a snapshot of one in
     /// place of a snapshot of another. It is usually empty, and tags do not belong here.
     pub series: String,
@@ -288,7 +290,16 @@ impl HistoryImporter<'_> {
         };
         let import =
             OpenedImport { origin, entries, host, sources, series_paths: Some(series_paths), tags, description, bytes };
-        store_import(self.client, self.env.clock.clone(), import, &self.cancel, self.output).await
+        let outcome = store_import(self.client, self.env.clock.clone(), import, &self.cancel, self.output).await?;
+        if !outcome.imported_paths.iter().all(|path| snapshot.sources.contains(path)) {
+            self.output.note(&format!(
+                "Warning: {} was made from relative paths that cannot be told apart, so its files keep those paths \
+                 below /. Do not restore it in place.",
+                escape_controls(&snapshot.name)
+            ));
+            snapshot.stored_paths = Some(outcome.imported_paths.clone());
+        }
+        Ok(outcome)
     }
 
     /// Returns once the client may make another snapshot without using up what its backups need.

@@ -1,6 +1,9 @@
 //! Decides which snapshots of a history are imported, and when the daily limit allows the next.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use actors_client::{Client, SnapshotReader as _};
 use node_host::text::escape_controls;
@@ -50,6 +53,8 @@ pub struct EarlierImport {
 #[derive(Default)]
 pub struct EarlierImports {
     by_origin: BTreeMap<String, EarlierImport>,
+    /// The paths that each is stored under.
+    sources: BTreeMap<SnapshotId, Vec<PathBuf>>,
     /// Forgotten imports by their original time, which the ledger keeps after their manifests are gone.
     forgotten: BTreeMap<UnixMillis, Vec<SnapshotId>>,
 }
@@ -72,6 +77,7 @@ pub async fn earlier_imports(client: &mut Client) -> Result<EarlierImports, CliE
                 // replacement its original.
                 let import = EarlierImport { id: record.id, stats, was_compared, is_rewritten };
                 earlier.by_origin.insert(origin.to_owned(), import);
+                earlier.sources.insert(record.id, repo::sources(&snapshot).collect());
             }
             // It cannot be restored either, so its original is imported again.
             Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {}
@@ -136,9 +142,12 @@ pub fn match_earlier_imports(
     mut earlier: EarlierImports,
     are_named: bool,
 ) -> Vec<PlannedImport> {
-    let item = |snapshot: OldSnapshot| {
+    let item = |mut snapshot: OldSnapshot| {
         let state = match earlier.by_origin.get(&snapshot.origin(program)) {
-            Some(import) => ImportState::AlreadyImported(*import),
+            Some(import) => {
+                snapshot.stored_paths = earlier.sources.remove(&import.id);
+                ImportState::AlreadyImported(*import)
+            }
             None if are_named => ImportState::Pending,
             None => earlier
                 .forgotten

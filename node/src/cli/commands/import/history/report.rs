@@ -61,7 +61,13 @@ impl ImportedSnapshotJson {
             name: old.name.clone(),
             taken_ms: old.taken_at.0,
             host: old.host.clone(),
-            paths: old.sources.iter().map(|path| path.to_string_lossy().into_owned()).collect(),
+            paths: old
+                .stored_paths
+                .as_ref()
+                .unwrap_or(&old.sources)
+                .iter()
+                .map(|path| path.to_string_lossy().into_owned())
+                .collect(),
             tags: old.tags.clone(),
             state: name,
             snapshot: snapshot.map(|id| id.to_string()),
@@ -212,7 +218,8 @@ fn table(items: &[PlannedImport], dry_run: bool) -> String {
             ImportState::Forgotten(id) => format!("forgotten as {}", id.short()),
             ImportState::Failed(_) => "failed".into(),
         };
-        let paths: Vec<String> = snapshot.sources.iter().map(safe_path).collect();
+        let paths: Vec<String> =
+            snapshot.stored_paths.as_ref().unwrap_or(&snapshot.sources).iter().map(safe_path).collect();
         let name = escape_controls(&snapshot.name).into_owned();
         let host = escape_controls(&snapshot.host).into_owned();
         vec![name, human::time(snapshot.taken_at), host, result, paths.join(" ")]

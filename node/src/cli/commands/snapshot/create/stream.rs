@@ -127,6 +127,7 @@ fn stream_file(origin: Box<dyn StreamOrigin>, clock: &dyn Clock, allow_empty: bo
         rdev: 0,
         usn: 0,
         is_cloud_only: false,
+        locks: 0,
     };
     Box::new(StreamFile { origin, metadata, allow_empty })
 }

@@ -4,42 +4,31 @@
 //!
 //! To spare a path is to keep it although the snapshot lacks it.
 
+mod entry;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    ops::Bound,
     sync::Arc,
 };
 
 use bytes::Bytes;
 use env::{
     Files,
-    files::{Directory, Kind, Metadata, Name, Names, is_cloud_only},
+    files::{Directory, Name, Names, is_cloud_only},
 };
 use protocol::{
-    format::{manifest::Omissions, tree::Entry},
-    limits,
+    format::tree::Entry,
     path::{OsStr, OsStrExt as _, OsString, Path, PathBuf},
-    system::System,
 };
 
-use super::{
-    DeletionPlan, DeletionStep, FileFingerprint, STEPS_MAX,
-    mounts::{MAYBE_UNMOUNTED, StoredMounts},
-    own_directories, target,
-};
+use super::{DeletionPlan, DeletionStep, FileFingerprint, STEPS_MAX, mounts::StoredMounts, own_directories, target};
 use crate::{
     backup::rule_replay::{ReplayedIgnoreFiles, RuleReplay},
     error::RepoError,
-    restore::{
-        DataDirGuard,
-        plan::select::{RestoreSelector, SelectionVerdict},
-        survey::journals,
-        target::destination::{self, EntryDestination},
-    },
+    restore::{DataDirGuard, plan::select::RestoreSelector},
 };
 
-const OTHER_FILE_SYSTEM: &str = "it is another file system";
 const UNREADABLE_RULES: &str = "an ignore file above it cannot be read";
 
 /// The facts that apply to the whole walk.
@@ -66,6 +55,8 @@ pub struct StoredDirectory {
     pub omitted_digests: Option<BTreeSet<[u8; 8]>>,
     /// The names and contents of its ignore files.
     pub ignore_files: Vec<(OsString, Bytes)>,
+    /// Whether it has a lock, so that the restore may lift the one that it finds.
+    pub is_locked: bool,
 }
 
 /// The path and entry of the directory of the snapshot that must be read before the walk resumes.
@@ -115,6 +106,8 @@ struct DeletionFrame {
     steps_before: usize,
     /// Whether it is to be removed: the snapshot lacks it, and so far all of its contents are deleted.
     will_be_removed: bool,
+    /// Whether one of its entries is locked, or has another kind than in the snapshot.
+    may_hinder_restore: bool,
 }
 
 impl DeletionFrame {
@@ -273,6 +266,7 @@ impl DeletionPlanner {
             spared_before,
             steps_before,
             will_be_removed,
+            may_hinder_restore: false,
         });
     }
 
@@ -303,6 +297,7 @@ impl DeletionPlanner {
         let marker_reason = self.marker_exclusion(&path, |name| is_in_source && frame.names.contains(name));
         // A marker such as CACHEDIR.TAG keeps the whole directory only if the snapshot lacks it.
         let new_directory_reason = if stored.is_none() { marker_reason.clone() } else { None };
+        let is_locked = frame.directory.metadata().is_ok_and(|metadata| metadata.locks != 0);
         if let Some(reason) = own_directory_reason.map(String::from).or(new_directory_reason) {
             self.plan.spare(self.target_path(&frame.relative), reason);
             frame.names = Names::default();
@@ -311,6 +306,9 @@ impl DeletionPlanner {
             frame.inherited.spare_reason = frame.inherited.spare_reason.take().or(marker_reason);
             self.add_ignore_files(&mut frame.inherited, &path, Some(&*frame.directory), stored.as_ref());
             frame.spare_reason = stored.as_ref().and_then(|stored| reason_to_spare_extras(&frame, stored, is_source));
+            if is_locked && !(self.files.may_set_owner() && stored.as_ref().is_some_and(|stored| stored.is_locked)) {
+                frame.spare_reason = Some("its directory is locked");
+            }
         }
 
         frame.stored = stored;
@@ -339,114 +337,6 @@ impl DeletionPlanner {
         if !are_all_read {
             rules.spare_reason = Some(UNREADABLE_RULES.into());
         }
-    }
-
-    /// Decides whether a name in the target is deleted, entered, ignored, or spared: kept although the snapshot lacks
-    /// it.
-    fn decide_entry(&self, frame: &mut DeletionFrame, name: &OsStr) -> io::Result<DeletionDecision> {
-        let stored = frame.stored.as_mut().and_then(|stored| stored.entries.get_mut(name)).map(Option::take);
-        let is_stored = stored.is_some();
-        let mut entry = stored.flatten();
-
-        let relative = frame.relative.join(name);
-        let valid_name = Name::new(name)?;
-        let path = self.snapshot_path(&relative);
-        let rules = &frame.inherited;
-        // The cached attributes do not touch a mount that hangs.
-        let cached = frame.directory.stat_cached(valid_name)?;
-        let is_dir = cached.kind == Kind::Directory;
-        let (verdict, is_included) = self.scope.selector.evaluate(&relative, is_dir, rules.is_included);
-        let mut later_sources = self.scope.sources.range::<Path, _>((Bound::Included(&*path), Bound::Unbounded));
-        let leads_to_source = entry.is_some() && later_sources.next().is_some_and(|source| source.starts_with(&path));
-        // The restore replaces neither a directory with anything else, nor a link with a directory.
-        let is_obstacle = is_stored
-            && (if entry.is_some() { cached.kind == Kind::Symlink } else { is_dir })
-            && (rules.source.is_some() && !leads_to_source && !self.scope.may_keep_existing)
-            && [verdict, self.scope.selector.evaluate(&relative, !is_dir, rules.is_included).0]
-                == [SelectionVerdict::Selected; 2];
-        let aside = destination::replaced_path(&relative);
-        if is_obstacle && !frame.names.contains(aside.file_name().unwrap_or_default()) {
-            entry = None;
-        } else if verdict == SelectionVerdict::Excluded || is_stored && !(entry.is_some() && is_dir) {
-            return Ok(DeletionDecision::Ignore);
-        }
-
-        let is_mount = is_dir && cached.device != rules.device || self.scope.mount_points.contains(&relative);
-        if is_mount && !leads_to_source {
-            return Ok(DeletionDecision::Spare(OTHER_FILE_SYSTEM.into()));
-        }
-        let metadata = frame.directory.stat(valid_name)?;
-        if self.scope.data_dirs.protected_path_of(&metadata).is_some() {
-            return Ok(DeletionDecision::Spare("it is the data directory in use".into()));
-        }
-
-        let mut spare_reason = self.spare_reason_at(rules, &path, is_dir);
-        // The snapshot lacks this name. It is deleted only if the backup would have stored it.
-        if entry.is_none() {
-            let omitted = frame.stored.as_ref().and_then(|stored| stored.omitted_digests.as_ref());
-            let reason = if omitted.is_some_and(|omitted| omitted.contains(&Omissions::digest(name.as_bytes()))) {
-                Some("the backup excluded it or could not read it")
-            } else if self.scope.backup_rules.is_too_large(&path, &metadata) {
-                Some("it exceeds the backup's size limit")
-            } else if self.is_journal_of_kept_database(frame, &relative) {
-                Some("it is the journal of a database that the restore may keep")
-            } else {
-                frame.spare_reason
-            };
-            if let Some(reason) = spare_reason.or(reason.map(String::from)) {
-                return Ok(DeletionDecision::Spare(reason));
-            }
-            if self.files.system() != System::Linux && is_never_stored(&*frame.directory, valid_name, metadata.kind) {
-                return Ok(DeletionDecision::Spare(
-                    "a backup stores neither cloud-only files nor links of this kind".into(),
-                ));
-            }
-            if !is_dir {
-                return Ok(DeletionDecision::Remove(FileFingerprint::of(&metadata)));
-            }
-            spare_reason = None;
-        }
-
-        if self.stack.len() >= limits::TREE_DEPTH_MAX - 1 || path.as_os_str().len() > limits::PATH_BYTES_MAX {
-            return Ok(DeletionDecision::Spare("it is nested too deeply to be backed up".into()));
-        }
-        let directory = frame.directory.directory(valid_name)?;
-        // Opening it may have mounted something.
-        let Metadata { device, inode, .. } = directory.metadata()?;
-        if device != rules.device && !leads_to_source {
-            return Ok(DeletionDecision::Spare(OTHER_FILE_SYSTEM.into()));
-        }
-        if is_mount || device != rules.device {
-            if !entry.as_ref().is_some_and(|entry| self.scope.stored_mounts.was_mounted(&path, entry, inode)) {
-                return Ok(DeletionDecision::Spare(MAYBE_UNMOUNTED.into()));
-            }
-            // It only leads to a source. If it is one, the reason ends there.
-            spare_reason = spare_reason.or(Some("it is on another file system".into()));
-        }
-
-        let inherited = InheritedRules { device, spare_reason, is_included, ..rules.clone() };
-        let will_be_removed = entry.is_none() && verdict == SelectionVerdict::Selected;
-        Ok(DeletionDecision::Enter(EnteredSubdirectory {
-            directory,
-            identity: (device, inode),
-            inherited,
-            entry,
-            will_be_removed,
-        }))
-    }
-
-    /// Whether a name is the journal of a database that may be neither removed nor replaced. Deleting it would lose
-    /// transactions.
-    fn is_journal_of_kept_database(&self, frame: &DeletionFrame, relative: &Path) -> bool {
-        let Some(path) = journals::database_of(relative) else { return false };
-        let name = path.file_name().unwrap_or_default();
-        let is_stored = frame.stores(name);
-        let is_selected =
-            || self.scope.selector.evaluate(&path, false, frame.inherited.is_included).0 == SelectionVerdict::Selected;
-        let is_restored = is_stored && !self.scope.may_keep_existing && is_selected();
-        let is_removed = frame.removed_files.iter().any(|removed| removed.as_bytes() == name.as_bytes());
-        let may_be_kept = !is_restored && !is_removed;
-        may_be_kept && journals::is_database(&EntryDestination { directory: frame.directory.clone(), path })
     }
 
     /// Adds the decision on one name to the plan, and returns the directory to be entered, if any. A name that is not
@@ -497,6 +387,7 @@ impl DeletionPlanner {
     /// Finishes a directory of the deletion plan. Ignore files that the snapshot lacks are deleted only if nothing in
     /// it was spared (kept), because they may be the reason. A directory that stays keeps its parent too.
     fn leave_directory(&mut self, mut frame: DeletionFrame) {
+        self.plan.may_be_hindered |= frame.may_hinder_restore;
         let has_spared = self.plan.spared_count > frame.spared_before;
         for (name, fingerprint) in std::mem::take(&mut frame.extra_ignore_files) {
             if has_spared {
@@ -547,15 +438,6 @@ fn reason_to_spare_extras(frame: &DeletionFrame, stored: &StoredDirectory, is_so
         Some("the file system lists names in another spelling than the snapshot")
     } else {
         None
-    }
-}
-
-/// Whether every backup leaves an entry out. Deleting a cloud-only file would delete its only copy from the cloud.
-fn is_never_stored(directory: &dyn Directory, name: Name<'_>, kind: Kind) -> bool {
-    match kind {
-        Kind::File => directory.file(name).is_err_and(|error| is_cloud_only(&error)),
-        Kind::Symlink => directory.read_link(name).is_err_and(|error| error.kind() == io::ErrorKind::Unsupported),
-        _ => false,
     }
 }
 
