@@ -259,8 +259,8 @@ pub const SUSPECT_CHUNKS_MAX: usize = 1 << 19;
 pub const SAMPLE_CHUNKS_MAX: usize = 16;
 /// Bytes of them.
 pub const SAMPLE_BYTES_MAX: u64 = 8 << 20;
-/// In a domain of strangers, files below this size are encrypted under the client's own secret: short files can be
-/// guessed, and their chunk lengths identify them.
+/// Private files below this size, and among strangers all, are encrypted under the client's own secret: short files
+/// can be guessed, and their chunk lengths identify them.
 pub const PRIVATE_FILE_BYTES_MAX: u64 = 64 << 10;
 /// Memory for a backup's pending hard links, in bytes. Further links are read again, which only costs time.
 pub const BACKUP_LINKS_BYTES_MAX: usize = 24 << 20;

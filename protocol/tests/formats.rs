@@ -201,6 +201,7 @@ fn commit() -> CommitBody {
         requests_pin: false,
         stored_key: None,
         torn_paths: Default::default(),
+        is_by_hand: false,
         more: Default::default(),
     }
 }

@@ -309,10 +309,10 @@ impl RepoKeys {
         Under::Own(self.secrets.own.number)
     }
 
-    /// Whether a file of this length is encrypted with the client's own secret. In an untrusting domain, members could
-    /// guess a short file, and deduplicating it saves little.
-    pub(crate) fn encrypts_privately(&self, file_len: u64) -> bool {
-        self.domain.trust == Trust::Untrusting && file_len < limits::PRIVATE_FILE_BYTES_MAX
+    /// Whether data of this length is encrypted with the client's own secret. Members could guess a short file, and
+    /// deduplicating it saves little. Only a trusting domain shares one, and only if `may_be_shared`.
+    pub(crate) fn encrypts_privately(&self, file_len: u64, may_be_shared: bool) -> bool {
+        (self.domain.trust == Trust::Untrusting || !may_be_shared) && file_len < limits::PRIVATE_FILE_BYTES_MAX
     }
 
     pub(crate) fn pack_object(&self, name: ObjectName) -> ObjectKey {

@@ -111,6 +111,9 @@ pub struct CommitBody {
     /// The paths that the backup has stored torn. A list that cannot be read must not pass for a consistent backup.
     #[tag(130, if_malformed = TornPaths::TooMany)]
     pub torn_paths: TornPaths,
+    /// Whether it is a backup of files that belongs to neither the policy nor a job.
+    #[tag(132)]
+    pub is_by_hand: bool,
     /// The other extensions.
     pub more: Extensions,
 }

@@ -247,4 +247,6 @@ pub enum CopyStep {
     },
     /// The copy has returned backups that the cluster does not list.
     Returned(ReturnedBackups),
+    /// The copy has returned a backup from before a rebuild, which continues its client's chain.
+    Relisted(Box<super::SnapshotRecord>),
 }

@@ -365,6 +365,7 @@ impl LeasedBackup<'_> {
         let mut rules = self.request.rules.clone();
         if let Some(ChosenSeries { note, .. }) = self.chosen_series.get() {
             rules.has_added_sources = note.is_extended;
+            rules.is_by_hand = !note.is_of_policy && note.derived.job().is_none();
             if note.has_own_exclusions {
                 rules.policy_revision = None;
             }

@@ -151,8 +151,10 @@ impl ResolvedSources {
         progress: &RunProgress,
     ) {
         let text = shown_value(source);
-        let literal = Path::new(source);
-        progress.record_access(Some(literal));
+        let typed = Path::new(source);
+        progress.record_access(Some(typed));
+        let respelled = (!source.is_ascii()).then(|| repo::on_disk_spelling(files, typed));
+        let literal = respelled.as_deref().unwrap_or(typed);
         let wildcard = SourceWildcard::parse_on(source, self.system);
         let target = resolve_links(files, literal);
         // The literal path cannot be examined if a directory on the way may not be searched.

@@ -54,6 +54,8 @@ pub(super) struct ReplayRules {
     pub names_persons: bool,
     /// The return of a suspect pack that a reindex may have skipped requests another reindex.
     pub reindexes_returned_packs: bool,
+    /// Turning pruning on or off causes a ledger backup at once.
+    pub backs_up_prune_schedules: bool,
 }
 
 impl ReplayRules {
@@ -81,6 +83,7 @@ impl ReplayRules {
             keeps_hybrid_boxes: version >= 12,
             names_persons: version >= 12,
             reindexes_returned_packs: version >= 12,
+            backs_up_prune_schedules: version >= 13,
         }
     }
 }
@@ -95,6 +98,7 @@ pub fn min_cluster_version(command: &Command) -> u8 {
     match command {
         Command::RaiseVersion { level, .. } => *level,
         Command::ImportItems { items, .. } => items.iter().map(min_version_of_item).max().unwrap_or(FIRST),
+        Command::Copy { step: CopyStep::Relisted(_), .. } => 13,
         Command::RecordFindings { .. }
         | Command::Copy { step: CopyStep::Corrupt { .. } | CopyStep::Checked { .. } | CopyStep::Returned(_), .. } => 10,
         Command::UpdateAlerts { changes } if changes.iter().any(AlertChange::is_about_report) => 9,

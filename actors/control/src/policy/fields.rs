@@ -239,8 +239,9 @@ fields! {
     /// How to treat unreadable files: ignore, warn or fail. The other files are always backed up.
     Job file_errors: FileErrors = one(FileErrors::parse, ["warn"]);
     /// Reads the sources from Btrfs, LVM or ZFS snapshots, or from shadow copies on Windows: off, auto (wherever
-    /// possible), or required (or else fail).
-    Job fs_snapshot: FsSnapshot = one(FsSnapshot::parse, ["off"]);
+    /// possible), or required (or else fail). On Linux, the default is off for a job with after hooks, which a snapshot
+    /// would make run earlier.
+    Job fs_snapshot: FsSnapshot = one(FsSnapshot::parse, ["auto"]);
     /// The delay before a failed run is retried. It doubles after each failure, up to 6h.
     Job retry: Duration = one(parse::positive_span, ["15m"]) from duration;
     /// Hooks to run before a backup: names of programs in /etc/nuthatch/actions. If one fails, no backup is made.

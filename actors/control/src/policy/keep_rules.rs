@@ -40,6 +40,12 @@ impl KeepRules {
         }
     }
 
+    /// The longer of each two rules.
+    pub fn longest(self, other: Self) -> Self {
+        let periods = std::array::from_fn(|index| self.periods[index].max(other.periods[index]));
+        Self { last: self.last.max(other.last), periods, within: self.within.max(other.within), ..self }
+    }
+
     /// Whether no rule is set. Then nothing expires.
     pub fn is_off(&self) -> bool {
         self.last == 0 && self.periods == [0; 5] && self.within.is_none()

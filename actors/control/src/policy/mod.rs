@@ -47,8 +47,8 @@ pub use self::{
     fields::{FIELDS, FieldScope, PolicyField, Values},
     history::{excluding_revision_in_force, excluding_revisions},
     jobs::{
-        JobKey, PolicyJob, check_job_limits, check_job_names, job_section, keep_new_exclusions_to_main,
-        set_job_section, split_preset_for_job,
+        JobKey, PolicyJob, check_job_limits, check_job_names, job_section, keep_inherited_rules,
+        keep_new_exclusions_to_main, set_job_section, split_preset_for_job,
     },
     resolved::{PolicyLayers, ResolvedItem, ResolvedSettings, SettingOrigin, UnappliedSetting},
     review::{abbreviate, normalize, normalize_path},

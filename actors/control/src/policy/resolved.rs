@@ -89,6 +89,9 @@ impl PolicyLayers {
         for (selector, layer) in &self.layers {
             resolved.merge_section(&layer.settings, &SettingOrigin::Policy(selector.clone(), None));
         }
+        if self.system == System::Linux {
+            resolved.spare_hooks_from_default_snapshots();
+        }
         resolved
     }
 
@@ -168,6 +171,18 @@ impl ResolvedSettings {
         let texts: Vec<&str> = self.items(field.name).iter().map(|item| item.text.as_str()).collect();
         // `merge` has validated every item.
         let _ = (field.set)(values, &texts);
+    }
+
+    /// Turns off file system snapshots that no policy has asked for, if there are `after` hooks. These may detach the
+    /// disk, which a snapshot would let them do too early, or thaw it, which a snapshot would wait for.
+    pub(super) fn spare_hooks_from_default_snapshots(&mut self) {
+        if self.items("after").is_empty() {
+            return;
+        }
+        let mode = self.items.entry("fs_snapshot").or_default().iter_mut();
+        for item in mode.filter(|item| item.origin == SettingOrigin::Default) {
+            item.text = "off".into();
+        }
     }
 
     /// Drops the default exclusions, for paths that a user names explicitly.

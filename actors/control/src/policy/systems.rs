@@ -20,7 +20,7 @@ impl PolicyField {
         match (system, self.name) {
             (System::Windows, "sources") => &["/C:/Users"],
             (System::Windows, "exclude") => exclusions::WINDOWS,
-            (System::Windows, "fs_snapshot") => &["auto"],
+            (System::MacOs, "fs_snapshot") => &["off"],
             (System::MacOs, "sources") => &["/Users"],
             (System::MacOs, "exclude") => exclusions::MACOS,
             _ => self.default,

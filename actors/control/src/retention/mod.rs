@@ -8,6 +8,7 @@
 //! series, which are rewritten snapshots without a link. One with a link is judged by the record of its original.
 
 mod alarm;
+mod by_hand;
 mod changes;
 mod disks;
 mod evidence;
@@ -101,6 +102,7 @@ pub struct RetentionHistory {
     /// clocks.
     pub snapshots: Vec<(SnapshotRecord, Option<Disposition>)>,
     holds: ClientHolds,
+    steps_by_series: Vec<Vec<by_hand::MeasuredStep>>,
     /// The holds that there would be without the damage. `None` if there is no damage.
     holds_if_whole: Option<ClientHolds>,
     damaged: BTreeSet<SnapshotId>,
@@ -162,6 +164,7 @@ impl RetentionHistory {
             policy_entry: ledger.policy_entry(),
             pause_reason: retention_pause_reason(ledger, client, now),
             holds: holds_with(&damaged),
+            steps_by_series: by_hand::steps_by_series(ledger, client),
             holds_if_whole: (!damaged.is_empty()).then(|| holds_with(&BTreeSet::new())),
             rules,
             snapshots,
@@ -234,6 +237,7 @@ impl RetentionHistory {
             }
             all.insert(*id, reasons);
         }
+        self.keep_unique_backups(signed, &mut all);
         self.keep_damaged_together(signed, &mut all);
         all
     }

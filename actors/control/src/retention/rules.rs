@@ -87,6 +87,8 @@ pub enum KeepReason {
     HasMissingSource,
     /// It has the last consistent version of a file or database that later backups have stored torn.
     LastConsistent,
+    /// It belongs to neither the policy nor a job, and no kept snapshot has most of its data.
+    UniqueByHand,
     /// It or its successor has not been measured, so it may yet be held.
     Unmeasured,
     /// It is imported, and no admin has accepted that retention applies to it.
@@ -162,6 +164,7 @@ impl fmt::Display for KeepReason {
             Self::AtRisk => "later backups lack much of its data",
             Self::HasMissingSource => "has a source or disk that later backups lack",
             Self::LastConsistent => "last consistent version of a torn file",
+            Self::UniqueByHand => "made by hand, and no kept snapshot has most of its data",
             Self::Unmeasured => "not yet compared with the next backup",
             Self::Imported => "imported",
             Self::ImportedLast => "imported last",

@@ -16,17 +16,24 @@ pub struct SignedFacts {
     pub requests_pin: bool,
     /// The paths that it has stored torn.
     pub torn_paths: TornPaths,
+    /// Whether it is a backup of files that belongs to neither the policy nor a job.
+    pub is_by_hand: bool,
 }
 
 impl SignedFacts {
     /// The facts of a verified commit.
     pub fn of(commit: &CommitBody) -> Self {
-        Self { taken_at: commit.taken_at(), requests_pin: commit.requests_pin, torn_paths: commit.torn_paths.clone() }
+        Self {
+            taken_at: commit.taken_at(),
+            requests_pin: commit.requests_pin,
+            torn_paths: commit.torn_paths.clone(),
+            is_by_hand: commit.is_by_hand,
+        }
     }
 
     /// The facts of an ordinary backup.
     #[cfg(test)]
     pub(crate) fn at(taken_at: UnixMillis) -> Self {
-        Self { taken_at, requests_pin: false, torn_paths: TornPaths::default() }
+        Self { taken_at, requests_pin: false, torn_paths: TornPaths::default(), is_by_hand: false }
     }
 }

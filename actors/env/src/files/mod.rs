@@ -347,6 +347,8 @@ pub trait Directory: Handle {
     fn create_private_dir(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
         self.create_dir(name)
     }
+    /// On such a system, also keeps other users out of the entries that are created in this directory from now on.
+    fn keep_new_entries_private(&self) {}
     /// Makes a new file, of the mode [`UNFINISHED_FILE_MODE`] until it is finished.
     fn create_file(&self, _name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
         Err(io::ErrorKind::ReadOnlyFilesystem.into())

@@ -13,7 +13,7 @@ use protocol::{
     format::ledger::{LedgerBackupHead, VOLUMES_PREFIX, VolumeItem, decrypt_volume, name},
     ids::{ClusterId, PublicKey, RepositoryId},
     names::ObjectName,
-    record::{Committed, Record, SecretId},
+    record::{Committed, Record, SecretId, Storage},
     replicated::cluster_version::ClusterVersions,
 };
 
@@ -76,6 +76,7 @@ pub async fn read(
     let slots = locations.map(|location| (location.storage.repository, location.slot));
     let location_states =
         slots.map(|(repository, slot)| ((repository, slot), ledger.location_state(&repository, slot))).collect();
+    let schedule_of = |storage: &Storage| Some((storage.repository, ledger.prune_schedule(&storage.repository).1?));
     let recovered = RecoveredCluster {
         backed_up_at: head.at,
         backup_name: backup,
@@ -97,6 +98,8 @@ pub async fn read(
         other_locations: Vec::new(),
         excluded_locations: Vec::new(),
         public_address: None,
+        prune_schedules: records.storages().filter_map(schedule_of).collect(),
+        removed_admins: Vec::new(),
         repository: RepositoryId([0; RepositoryId::LEN]),
         relocated_storage: None,
         location_states,

@@ -3,15 +3,11 @@
 use control::policy::Policies;
 use protocol::{
     failure::Failure,
-    replicated::{Custody, Disposition, Enrollment, Forgotten, ledger::Item},
-    time::UnixMillis,
+    replicated::{Custody, Enrollment, ledger::Item},
 };
 
 use super::RecoveredCluster;
 use crate::policies::policies_in_index;
-
-/// Three weekly runs. If none of them has purged a snapshot that was due, pruning was off or stuck.
-const IDLE_PRUNING_SECS: u64 = 21 * 86_400;
 
 impl RecoveredCluster {
     /// The clients that are not revoked for good, each with its current name and its custody.
@@ -40,41 +36,29 @@ impl RecoveredCluster {
     }
 
     /// Whether weekly pruning may resume without a person's check: the rebuilt ledger knows every snapshot that any
-    /// location is known to have, and nothing shows that an admin had turned pruning off.
+    /// location is known to have.
     pub fn is_safe_to_prune(&self) -> bool {
         let knows_all_commits = self.damaged_commits.is_empty()
             && self.unknown_clients.is_empty()
             && self.rekeyed_clients.is_empty()
             && !self.was_rolled_back;
         let has_newer_copy = self.other_locations.iter().any(|other| !other.was_primary && other.newer_snapshots > 0);
-        let forgotten = self.items.iter().filter_map(|item| match item {
-            Item::Disposition { disposition: Disposition::Forgotten(forgotten), .. } => Some(*forgotten),
-            _ => None,
-        });
-        knows_all_commits && !has_newer_copy && !was_pruning_idle(forgotten, self.backed_up_at)
+        knows_all_commits && !has_newer_copy
     }
-}
-
-/// A ledger backup does not have the schedule of pruning, but its forgotten snapshots show whether runs took place.
-fn was_pruning_idle(forgotten: impl Iterator<Item = Forgotten>, backed_up_at: UnixMillis) -> bool {
-    let is_long_ago = |time: UnixMillis| time.plus_secs(IDLE_PRUNING_SECS) < backed_up_at;
-    let (purged, waiting): (Vec<Forgotten>, Vec<Forgotten>) = forgotten.partition(|entry| entry.purged.is_some());
-    waiting.iter().any(|entry| is_long_ago(entry.grace_ends())) && purged.iter().all(|entry| is_long_ago(entry.at))
 }
 
 #[cfg(test)]
 mod tests {
     use control::RecordSet;
     use protocol::{
-        ids::{ClusterId, LeaseId, PublicKey},
+        ids::{ClusterId, PublicKey},
         record::{Keyset, Storage},
-        replicated::ForgottenBy,
     };
 
     use super::*;
     use crate::{
         OtherLocation,
-        fixtures::{self, CLIENT, REPOSITORY},
+        fixtures::{self, REPOSITORY},
     };
 
     /// A cluster whose ledger backup knows everything.
@@ -109,6 +93,8 @@ mod tests {
             other_locations: Vec::new(),
             excluded_locations: Vec::new(),
             public_address: None,
+            prune_schedules: Default::default(),
+            removed_admins: Vec::new(),
             repository: REPOSITORY,
             relocated_storage: None,
             location_states: Default::default(),
@@ -143,33 +129,14 @@ mod tests {
         assert!(RecoveredCluster { other_locations: harmless, ..recovered() }.is_safe_to_prune());
 
         let with_newer_copy = vec![other_location(false, 0), other_location(false, 1)];
-        let disposition = fixtures::forgotten(ForgottenBy::AdminNow, None);
-        let long_due = Item::Disposition { client: CLIENT, repository: REPOSITORY, sequence: 1, disposition };
         for (doubt, cluster) in [
             ("damaged commit", RecoveredCluster { damaged_commits: vec!["a".into()], ..recovered() }),
             ("unknown client", RecoveredCluster { unknown_clients: vec!["a".into()], ..recovered() }),
             ("rekeyed client", RecoveredCluster { rekeyed_clients: vec!["a".into()], ..recovered() }),
             ("rollback", RecoveredCluster { was_rolled_back: true, ..recovered() }),
             ("newer copy", RecoveredCluster { other_locations: with_newer_copy, ..recovered() }),
-            ("idle pruning", RecoveredCluster { items: vec![long_due], ..recovered() }),
         ] {
             assert!(!cluster.is_safe_to_prune(), "{doubt}");
-        }
-    }
-
-    #[test]
-    fn pruning_was_idle_only_if_a_snapshot_was_long_due_and_none_was_purged_since() {
-        let day = |number: u64| UnixMillis(number * 86_400_000);
-        let waiting = |on| Forgotten { at: day(on), by: ForgottenBy::AdminNow, purged: None };
-        let purged = |on| Forgotten { purged: Some(LeaseId { incarnation: 1, index: 1 }), ..waiting(on) };
-        for (forgotten, is_idle) in [
-            (vec![], false),
-            (vec![waiting(90), purged(10)], false),
-            (vec![waiting(90), waiting(70)], true),
-            (vec![waiting(70), purged(10)], true),
-            (vec![waiting(70), purged(10), purged(95)], false),
-        ] {
-            assert_eq!(was_pruning_idle(forgotten.iter().copied(), day(100)), is_idle, "{forgotten:?}");
         }
     }
 }

@@ -34,8 +34,8 @@ use protocol::{
     failure::{Code, Failure},
     ids::RepositoryId,
     names::ObjectName,
-    record::{Committed, Keyset, Location, SecretId, Slot, Storage, StorageCredential, StorageFlag, TunnelUrl},
-    replicated::{LocationState, SnapshotRecord, ledger::Item},
+    record::{Admin, Committed, Keyset, Location, SecretId, Slot, Storage, StorageCredential, StorageFlag, TunnelUrl},
+    replicated::{LocationState, PruneOptions, SnapshotRecord, ledger::Item},
     time::UnixMillis,
 };
 
@@ -102,6 +102,10 @@ pub struct RecoveredCluster {
     pub excluded_locations: Vec<Location>,
     /// The public address that the first new orchestrator gets.
     pub public_address: Option<TunnelUrl>,
+    /// The options of each storage's weekly pruning, if it was on.
+    pub prune_schedules: BTreeMap<RepositoryId, PruneOptions>,
+    /// The admins that the new keyset leaves out. Their records are signed again, and the keys of pages are withdrawn.
+    pub removed_admins: Vec<Admin>,
     /// The repository of the storage that was read.
     repository: RepositoryId,
     /// That storage's new record, if `relocate` has given it another primary.

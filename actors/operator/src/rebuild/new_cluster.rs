@@ -10,8 +10,8 @@ use protocol::{
     ids::PublicKey,
     limits,
     record::{
-        Admin, Committed, Keyset, Payload, PolicyIndex, Record, SecretId, SignedRecord, Storage, StorageCredential,
-        StorageFlag, Subject, Version,
+        Admin, Committed, Keyset, Payload, Person, PolicyIndex, Record, SecretId, SignedRecord, Storage,
+        StorageCredential, StorageFlag, Subject, Version,
     },
     replicated::ledger::{Charter, EMPTY_DIGEST, Item, extend_digest},
     wire,
@@ -59,12 +59,18 @@ impl RecoveredCluster {
     }
 
     /// The admins' effective records, for import. The keyset and the lost orchestrators' records are left out.
-    fn records_to_import(&self, operator: &Operator) -> Vec<SignedRecord> {
+    fn records_to_import(&self, operator: &Operator, keyset: &Keyset, root: &Signer) -> Vec<SignedRecord> {
         let is_admins = |record: &&Record| self.keyset.1.admins.iter().any(|admin| admin.key == *record.author());
         // Clients reject versions below one that they have seen. Versions under the new keyset outrank all of those.
         let version = Version::first(operator.trust().keyset_floor);
+        let is_removed = |record: &Record| self.removed_admins.iter().any(|admin| admin.key == *record.author());
         let renewed = |record: &Record| match record.payload() {
+            Payload::Person(person) if person.page.is_some() && !self.removed_admins.is_empty() => {
+                Some(operator.sign(version, Payload::Person(Person { role: None, ..person.clone() })))
+            }
+            Payload::AdminSecrets(_) | Payload::Secret(_) if is_removed(record) => None,
             Payload::Storage(_) | Payload::Domain(_) | Payload::Policies(_) => operator.sign_again(record, version),
+            _ if is_removed(record) => operator.sign_again(record, record.version()),
             _ => Some(record.signed().clone()),
         };
         // The secrets of every admin are kept, because each may have a generation that the others lack.
@@ -72,6 +78,10 @@ impl RecoveredCluster {
         let winners = self.records.winners().filter(|record| !is_secrets(record));
         let effective = winners.chain(self.records.iter().filter(is_secrets));
         let mut records: Vec<SignedRecord> = effective.filter(is_admins).filter_map(renewed).collect();
+        if !self.removed_admins.is_empty() {
+            let merged = operator.merge_admin_secrets(&self.records, keyset, root);
+            records.extend(merged.into_iter().map(|payload| operator.sign(version, payload)));
+        }
 
         // The first policies may have reached clients and not the backup, so an empty index overrides them.
         if self.records.winner(&Subject::Policies).is_none() {
@@ -98,6 +108,7 @@ impl RecoveredCluster {
         }
         let (number, lost_keyset) = &self.keyset;
         let mut keyset = Keyset { orchestrators: orchestrators.clone(), founds: true, ..lost_keyset.clone() };
+        keyset.admins.retain(|other| !self.removed_admins.contains(other));
         if keyset.admins.iter().all(|other| other.key != admin) {
             // The lost machine's admin may have the same name.
             let is_taken = keyset.admins.iter().any(|other| other.name == admin_name);
@@ -132,7 +143,8 @@ impl RecoveredCluster {
             probe::sometimes("a rebuild finds that an earlier one has handed over everything");
             return Self::finish_rotations(operator, root).await;
         }
-        for records in split_into_batches(self.records_to_import(operator).into_iter()) {
+        let (_, keyset) = operator.keyset().await?;
+        for records in split_into_batches(self.records_to_import(operator, &keyset, root).into_iter()) {
             operator.call(wire::Submit { records }).await?;
         }
         let of_domains = |(id, _): &(&SecretId, &Committed)| matches!(id, SecretId::DomainIndex(_));

@@ -1,12 +1,13 @@
-//! Notices the backups that a copy returns to the primary, and that the cluster does not list.
+//! Lists the backups that a copy returns to the primary and that the cluster lacks, or reports those that it cannot list.
 //!
 //! After a rebuild from the older of two disks, they are the newest backups of the lost cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control::copies::LocationListing;
+use control::{commits::chain, copies::LocationListing};
 use protocol::{
     failure::Failure,
+    format::commit::CommitObject,
     ids::SnapshotId,
     limits,
     names::{ObjectKey, ObjectPrefix},
@@ -14,7 +15,10 @@ use protocol::{
 };
 
 use super::LocationTask;
-use crate::{index::store::DomainStore, prune::records::without_prune_record};
+use crate::{
+    index::store::{DomainStore, ObjectRead, with_retries},
+    prune::records::without_prune_record,
+};
 
 impl LocationTask {
     /// The commits among these objects that may belong to backups which the ledger does not list.
@@ -29,6 +33,41 @@ impl LocationTask {
                 || domains.iter().any(|domain| ledger.may_be_stray(&repository, domain, key))
         };
         objects.iter().filter_map(|(object, _)| object.key()).filter(is_unlisted).collect()
+    }
+
+    /// Makes snapshots of those of these commits that continue their clients' chains. The primary must have their data.
+    pub(super) async fn list_returned(&self, commits: &[ObjectKey]) -> Result<(), Failure> {
+        let repository = self.repository();
+        let mut by_client = BTreeMap::<_, Vec<ObjectKey>>::new();
+        for key in commits {
+            if let ObjectPrefix::Snapshot(client) = key.prefix {
+                by_client.entry(client).or_default().push(*key);
+            }
+        }
+        for (client, keys) in by_client {
+            let Some(owner) = self.context.log.ledger().read().enrollment(&client).cloned() else { continue };
+            let store = DomainStore::open(&self.context, repository, owner.domain)?;
+            let unpurged =
+                without_prune_record(&store, keys.iter().map(|key| SnapshotId(key.name.hash.0)).collect()).await?;
+            let mut records = Vec::new();
+            for key in keys.into_iter().filter(|key| unpurged.contains(&SnapshotId(key.name.hash.0))) {
+                let ObjectRead::Sound(bytes) = with_retries(&store.env, || store.read_verified(key)).await? else {
+                    continue;
+                };
+                let Ok(body) = CommitObject::verify(&bytes, &store.commit_keys(&client)) else { continue };
+                records.extend(chain::record_of(&body, key.name, &owner, repository));
+            }
+
+            let tip = self.context.log.ledger().read().history_in(&client, &repository).next().cloned();
+            for record in chain::commits_after_tip(tip.as_ref(), records, self.context.now()) {
+                // A commit that the ledger refuses is reported as unlisted.
+                if let Err(failure) = self.commit_step(CopyStep::Relisted(Box::new(record))).await {
+                    tracing::info!(client = client.short(), %failure, "cannot list a returned backup");
+                    break;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Records the backups among these objects that a floor hides. Once the primary has them, nothing else would notice

@@ -379,7 +379,9 @@ impl LocationTask {
             self.transfer(direction, stages, &start.prune_generation, |_| is_loss, returned).await?;
         }
         Box::pin(self.send_old_commits(direction, start, &clients, |_| is_loss, returned)).await?;
-        Box::pin(self.record_returned(std::mem::take(&mut returned.unlisted_commits))).await
+        let commits = std::mem::take(&mut returned.unlisted_commits);
+        Box::pin(self.list_returned(&commits)).await?;
+        Box::pin(self.record_returned(commits)).await
     }
 
     /// The last complete round between this copy and the current primary.

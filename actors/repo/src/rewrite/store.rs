@@ -210,6 +210,7 @@ fn commit_body(
         requests_pin: replacement.original.requests_pin,
         stored_key: keys.stored_key.clone(),
         torn_paths: Default::default(),
+        is_by_hand: false,
         more: Extensions::default(),
     })
 }

@@ -69,6 +69,9 @@ pub struct AlertAddArgs {
     /// Trust only the certificates in this PEM file for the target's server: those of CAs, or the server's own.
     #[arg(long, value_name = "FILE", conflicts_with = "command")]
     ca_file: Option<PathBuf>,
+    /// Allow an http:// address on another machine. Anyone on the network can then read its path and its headers.
+    #[arg(long, conflicts_with_all = ["mail", "command"])]
+    allow_http: bool,
     /// Send email to this address. Can be repeated.
     #[arg(long, value_name = "ADDRESS", requires_all = ["smtp", "from"], help_heading = "Mail")]
     mail: Vec<String>,
@@ -132,6 +135,12 @@ pub async fn save_target(session: &OperatorSession, target: &Target) -> Result<(
 pub async fn run(args: AlertAddArgs, output: CommandOutput) -> Result<(), CliError> {
     let channel = channel_from_args(&args)?;
     let destination = notify::describe(&channel).map_err(CliError::usage)?;
+    if notify::exposes_secret(&channel) && !args.allow_http {
+        return Err(CliError::usage(
+            "plain HTTP would show the address's path and the headers to anyone on the network",
+        )
+        .hint("Use an https:// address. On a network that you trust, add --allow-http."));
+    }
     let severity = Severity::ALL.into_iter().find(|severity| severity.name() == args.severity).unwrap_or_default();
     let matcher = Matcher { kinds: args.kinds, severity, tags: args.tags, only_named: args.only_named };
     let certificates = args.ca_file.as_deref().map(|path| read_certificates(path, &channel)).transpose()?;

@@ -35,7 +35,7 @@ use serde::Serialize;
 
 use super::{
     consequences::{ConsequencesReport, PolicyConsequences, print_warnings},
-    expiring::ExpiryForecast,
+    expiring::{ExpiryConsent, ExpiryForecast},
 };
 
 /// The options of every command that changes policies.
@@ -47,6 +47,9 @@ pub struct AmendArgs {
     /// Show what would change, without changing anything.
     #[arg(long)]
     pub dry_run: bool,
+    /// Do not ask if the change expires snapshots. `policy apply` then also removes the policies that have no file.
+    #[arg(long)]
+    pub yes: bool,
     #[command(flatten)]
     pub(super) home: HomeArgs,
 }
@@ -94,6 +97,8 @@ pub struct PendingAmendment<'a> {
     pub names: SelectorNames<'a>,
     /// Whether the policies differ from what was asked for in a way that this change cannot remove.
     pub(super) leaves_drift: bool,
+    /// The expiries that the admin has accepted.
+    pub consent: ExpiryConsent,
     references: PolicyReferences,
 }
 
@@ -107,11 +112,16 @@ struct PolicyReferences {
 
 impl<'a> PendingAmendment<'a> {
     /// Starts a change. Unless it is a dry run, this fails at once if the cluster has no quorum.
-    pub async fn begin(session: &'a OperatorSession, args: &'a AmendArgs) -> Result<Self, CliError> {
+    pub async fn begin(
+        session: &'a OperatorSession,
+        args: &'a AmendArgs,
+        output: CommandOutput,
+    ) -> Result<Self, CliError> {
         if !args.dry_run {
             session.operator.policy_base().await.map_err(with_retry_hint)?;
         }
-        Self::new(session, args.message.as_deref().unwrap_or_default(), args.dry_run).await
+        let amendment = Self::new(session, args.message.as_deref().unwrap_or_default(), args.dry_run).await?;
+        Ok(Self { consent: if args.yes { ExpiryConsent::Any } else { ExpiryConsent::Ask(output) }, ..amendment })
     }
 
     /// Starts a change or a dry run, without checking for a quorum.
@@ -131,6 +141,7 @@ impl<'a> PendingAmendment<'a> {
             is_dry_run: is_dry,
             names: SelectorNames::new(session),
             leaves_drift: false,
+            consent: ExpiryConsent::Previewed(0),
             references: known,
         })
     }
@@ -229,6 +240,9 @@ impl<'a> PendingAmendment<'a> {
         let fleet = self.fleet_facts(&current, &expected).await;
         // Snapshots are counted first, because they begin to expire as soon as the change is saved.
         let predicted = self.consequences(ChangePreview::new(&current, &expected, fleet.as_ref())).await;
+        if let Some(expiring) = &predicted.expiring {
+            self.consent.require(expiring)?;
+        }
 
         #[allow(clippy::disallowed_methods, reason = "this call has the fleet, and its preview is shown")]
         let PolicyAmendment { index_number: number, before, after, preview } =

@@ -41,9 +41,6 @@ Examples:
 pub struct PolicyApplyArgs {
     /// The directory to read.
     dir: PathBuf,
-    /// Remove the policies that have no file in the directory.
-    #[arg(long)]
-    yes: bool,
     /// With --dry-run, exit with 1 if the policies differ from the files.
     #[arg(long, requires = "dry_run")]
     exit_code: bool,
@@ -166,7 +163,7 @@ async fn apply_files(
 ) -> Result<CommandExit, CliError> {
     let mut skipped = Vec::new();
     let files = list_policy_files(&args.dir, &mut skipped)?;
-    let mut amendment = PendingAmendment::begin(session, &args.amend).await?;
+    let mut amendment = PendingAmendment::begin(session, &args.amend, output).await?;
     print_warnings(&skipped, output);
     // If the current policies cannot be read, they are lost, and applying the files repairs that.
     let before = session.operator.policies().await.unwrap_or_default().1;
@@ -174,7 +171,7 @@ async fn apply_files(
     unapplied.print_warnings(&args.dir, output);
     amendment.leaves_drift = unapplied.leaves_drift();
 
-    if args.yes || args.amend.dry_run {
+    if args.amend.yes || args.amend.dry_run {
         policy::check_job_names(&before, &policies).map_err(CliError::invalid)?;
         let differs = amendment.replace_all(policies, output).await?;
         return Ok(if differs && args.exit_code { CommandExit::Failed } else { CommandExit::Success });

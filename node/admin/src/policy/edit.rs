@@ -37,7 +37,7 @@ pub async fn run(args: PolicyEditArgs, output: CommandOutput) -> Result<(), CliE
 }
 
 async fn edit(session: &OperatorSession, args: &PolicyEditArgs, output: CommandOutput) -> Result<(), CliError> {
-    let amendment = PendingAmendment::begin(session, &args.amend).await?;
+    let amendment = PendingAmendment::begin(session, &args.amend, output).await?;
     let who = amendment.names.parse(&args.who).await?;
     let original = session.operator.policies().await?.1.remove(&who).unwrap_or_default();
     let create_file = || {

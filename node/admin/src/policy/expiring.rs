@@ -1,6 +1,6 @@
 //! The effect of a policy change on existing snapshots.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use control::{
     policy::preview::{ChangePreview, RetentionChange},
@@ -8,8 +8,15 @@ use control::{
     snapshots::RetentionState,
 };
 use node_host::human;
-use node_session::{command, session::OperatorSession};
-use protocol::wire::SnapshotReview;
+use node_session::{
+    command,
+    session::OperatorSession,
+    terminal::{input, output::CommandOutput},
+};
+use protocol::{
+    failure::Failure,
+    wire::{ReviewedSnapshot, SnapshotReview},
+};
 
 /// Evaluating a client reads from the storage. The clients that are not reached in this time are counted.
 const EVALUATION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -38,18 +45,25 @@ impl ExpiryForecast {
         let mut totals = Self::default();
         let deadline = clock.monotonic() + EVALUATION_TIMEOUT;
         for RetentionChange { machine, rules } in &preview.retention {
-            let time_left = deadline.saturating_sub(clock.monotonic());
-            let review =
-                tokio::time::timeout(time_left, session.operator.review_snapshots(machine.client, Some(rules.clone())));
-            let review = if time_left.is_zero() { None } else { review.await.ok().and_then(Result::ok) };
-            let Some(review) = review else {
+            let review_with = async |rules: Vec<(String, String)>| {
+                let time_left = deadline.checked_sub(clock.monotonic())?;
+                let review = session.operator.review_snapshots(machine.client, Some(rules));
+                tokio::time::timeout(time_left, review).await.ok()?.ok()
+            };
+            let Some(review) = review_with(rules.clone()).await else {
                 totals.clients_unchecked += 1;
                 continue;
             };
 
+            let has_expiry = review.snapshots.items.iter().any(may_expire);
+            let present = if has_expiry { review_with(Vec::new()).await } else { None };
+            let due_anyway =
+                present.iter().flat_map(|present| &present.snapshots.items).filter(|snapshot| may_expire(snapshot));
+            let due_anyway: BTreeSet<_> = due_anyway.map(|snapshot| snapshot.record.id).collect();
+
             totals.clients_checked += 1;
             let counted_before = totals.expiring;
-            for snapshot in &review.snapshots.items {
+            for snapshot in review.snapshots.items.iter().filter(|snapshot| !due_anyway.contains(&snapshot.record.id)) {
                 totals.expiring += u64::from(RetentionState::of(snapshot) == RetentionState::Expire);
                 totals.unmeasured += u64::from(KeepReason::Unmeasured.keeps(snapshot));
             }
@@ -64,6 +78,11 @@ impl ExpiryForecast {
     /// The most snapshots of the evaluated clients that can expire.
     pub fn expiring_at_most(&self) -> u64 {
         self.expiring + self.unmeasured
+    }
+
+    /// The number that a page's preview hands back when it saves. A client that could not be evaluated counts as one.
+    pub fn at_stake(&self) -> u64 {
+        self.expiring_at_most() + self.clients_unchecked
     }
 
     /// The number of snapshots, as the start of a sentence.
@@ -92,5 +111,38 @@ impl ExpiryForecast {
             text += &format!("\nSnapshots of {clients} may expire, but could not be counted.");
         }
         text
+    }
+}
+
+fn may_expire(snapshot: &ReviewedSnapshot) -> bool {
+    RetentionState::of(snapshot) == RetentionState::Expire || KeepReason::Unmeasured.keeps(snapshot)
+}
+
+/// The expiries that an admin accepts from a change.
+#[derive(Clone, Copy)]
+pub enum ExpiryConsent {
+    /// All, as with `--yes`.
+    Any,
+    /// Those that they confirm at a terminal.
+    Ask(CommandOutput),
+    /// As many as a preview has shown, by [`ExpiryForecast::at_stake`].
+    Previewed(u64),
+}
+
+impl ExpiryConsent {
+    /// Fails unless the admin accepts what would expire.
+    pub(super) fn require(self, forecast: &ExpiryForecast) -> Result<(), Failure> {
+        let effect = forecast.text(true).trim().replace('\n', " ");
+        let step = match self {
+            _ if forecast.at_stake() == 0 => return Ok(()),
+            Self::Any => return Ok(()),
+            Self::Previewed(shown) if forecast.at_stake() <= shown => return Ok(()),
+            Self::Previewed(_) => "Preview the change again, and save it from there",
+            Self::Ask(output) if input::can_ask(output) && input::ask_yes_no(&format!("{effect} Continue?")) => {
+                return Ok(());
+            }
+            Self::Ask(_) => "To save the change all the same, add --yes",
+        };
+        Err(Failure::invalid(format!("the policies were not changed. {effect} {step}")))
     }
 }

@@ -150,7 +150,7 @@ pub struct PolicyRollbackArgs {
 
 pub(super) async fn rollback(args: PolicyRollbackArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.amend.home, async |session| {
-        let amendment = PendingAmendment::begin(session, &args.amend).await?;
+        let amendment = PendingAmendment::begin(session, &args.amend, output).await?;
         let (policies, author) = fetch_revision(session, args.number).await?;
         let (_, keyset) = session.operator.keyset().await?;
         // Without this check, an orchestrator could forge the policies that an admin is about to sign.

@@ -21,7 +21,10 @@ use super::amendment::{AmendArgs, AmendReport, PendingAmendment};
 ///
 /// With --job, the settings belong to a job, which has its own sources, schedule, retention and lateness. A new job needs
 /// sources, or schedule=manual if cron gives it paths or a stream. If cron or a timer starts the backups, also set
-/// overdue, or they are never reported as late.
+/// overdue, or they are never reported as late. A job's first retention rule joins those that it has inherited, unless
+/// you give --clear.
+///
+/// A change that would expire snapshots says how many, and needs a confirmation or --yes.
 ///
 /// A change needs a quorum of the orchestrators. Connected clients receive it within seconds.
 #[derive(Debug, clap::Args)]
@@ -33,7 +36,7 @@ Examples:
   nuthatch policy set client:ada --path /home/ada/Videos max_file_size=1GB
   nuthatch policy set cluster min_version=0.9.0 --fixed
   nuthatch policy set tag:web --unset before
-  nuthatch policy set client:nas --job db sources=/dumps keep_within=2d
+  nuthatch policy set client:nas --job db --clear sources=/dumps keep_last=9
   nuthatch policy set client:nas --job dump schedule=manual overdue=36h
   nuthatch policy set client:nas --job db --clear
 
@@ -81,7 +84,7 @@ async fn set_fields(session: &OperatorSession, args: &PolicySetArgs, output: Com
     if !job.is_main() && args.path.is_some() {
         return Err(CliError::usage("the settings of a path apply to all jobs").hint("Leave out --job or --path."));
     }
-    let amendment = PendingAmendment::begin(session, &args.amend).await?;
+    let amendment = PendingAmendment::begin(session, &args.amend, output).await?;
     let (preset, left_out) = preset_for(args.preset.as_deref(), &job)?;
     let changes: Vec<FieldChange> =
         args.unset.iter().map(|field| FieldChange::unset(field)).chain(args.changes.iter().cloned()).collect();
@@ -105,7 +108,17 @@ async fn set_fields(session: &OperatorSession, args: &PolicySetArgs, output: Com
         policy::set_job_section(layer, &job, section);
         Ok(())
     };
-    amendment.amend_one(&amendment.names.parse(&args.who).await?, change, output).await?;
+    let who = amendment.names.parse(&args.who).await?;
+    let clients = amendment.names.clients().await.unwrap_or_default();
+    let change_all = |before: &policy::Policies| {
+        let mut after = before.clone();
+        change(after.entry(who.clone()).or_default())?;
+        if !args.clear {
+            policy::keep_inherited_rules(before, &mut after, (&who, &job), clients);
+        }
+        Ok(after)
+    };
+    amendment.amend_all(change_all, output).await?;
 
     if !left_out.is_empty() {
         let settings = policy_text::lines(&left_out).join(", ");

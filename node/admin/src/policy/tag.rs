@@ -44,7 +44,7 @@ pub async fn run(args: ClientTagArgs, output: CommandOutput) -> Result<CommandEx
         Ok(())
     };
     OperatorSession::with(&args.amend.home, async |session| {
-        let amendment = PendingAmendment::begin(session, &args.amend).await?;
+        let amendment = PendingAmendment::begin(session, &args.amend, output).await?;
         let selector = amendment.names.parse(&format!("client:{}", args.client)).await?;
         if let Err(reused) = clients::find_unambiguous(amendment.names.clients().await?, &args.client) {
             let advice = "This changes the current one. To tag the revoked one, give its id.";

@@ -3,7 +3,7 @@
 //! Invariant: nothing leaves this machine without TLS, unless the server's address says `smtp+plain`. A password never
 //! does, and only the greeting is sent before the server's certificate is verified.
 
-use std::{net::IpAddr, time::Duration};
+use std::time::Duration;
 
 use ::env::notifier::{Notice, SendError};
 use lettre::{
@@ -65,7 +65,7 @@ impl<'a> MailServer<'a> {
             return Err(invalid_address());
         }
         let host = uri.host().ok_or_else(invalid_address)?.trim_matches(['[', ']']);
-        let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let is_loopback = super::is_loopback(host);
         let (encryption, port) = match uri.scheme_str() {
             Some("smtps") => (SmtpEncryption::Tls, smtp::SUBMISSIONS_PORT),
             Some("smtp" | "smtp+plain") if is_loopback => (SmtpEncryption::None, smtp::SMTP_PORT),

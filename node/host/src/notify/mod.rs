@@ -91,6 +91,23 @@ pub fn describe(channel: &Channel) -> Result<String, String> {
     }
 }
 
+/// Whether the channel would send a secret to another machine in plain HTTP. The path and the query of an address count
+/// as one, because most services put a token there.
+pub fn exposes_secret(channel: &Channel) -> bool {
+    let (url, has_headers) = match channel {
+        Channel::Webhook { url, headers, .. } => (url, !headers.is_empty()),
+        Channel::Heartbeat { url, .. } => (url, false),
+        Channel::Mail { .. } | Channel::Command(_) => return false,
+    };
+    let Ok(uri) = url.replace("{id}", "0").parse::<hyper::Uri>() else { return false };
+    let has_path = uri.path_and_query().is_some_and(|path| path != "/");
+    uri.scheme_str() == Some("http") && !is_loopback(uri.host().unwrap_or_default()) && (has_headers || has_path)
+}
+
+fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+}
+
 /// Whether the channel's server presents a certificate.
 pub fn uses_tls(channel: &Channel) -> bool {
     match channel {

@@ -1,6 +1,10 @@
 //! The operations on the entries of an open directory.
 
-use std::{any::Any, io, sync::Arc};
+use std::{
+    any::Any,
+    io,
+    sync::{Arc, atomic::Ordering},
+};
 
 use ::env::files::{
     Directory, Handle, Kind, Limitation, LinkKind, Metadata, Name, Names, SourceFile, TargetFile, cloud_only_error,
@@ -45,6 +49,18 @@ impl HostHandle {
     fn create_dir_with(&self, name: Name<'_>, descriptor: Option<&Descriptor>) -> io::Result<Arc<dyn Directory>> {
         let created = self.open(name, READ_CONTROL | FILE_WRITE_ATTRIBUTES, Mode::CreateDirectory(descriptor))?;
         Ok(Arc::new(created.marked_unfinished()))
+    }
+
+    /// The rights for a private entry, or `None` if it inherits them. A directory that only one account can use, such
+    /// as a profile, passes on its rights, so that an administrator can restore files for that user. A file server may
+    /// know an ordinary user under another id, and would lock them out.
+    pub(super) fn private_descriptor(&self) -> io::Result<Option<Descriptor>> {
+        let acl = os::acl_of(&self.file);
+        let is_private = acl.audience().iter().all(|sid| Some(sid.uid()) == acl.sole_writer());
+        if is_private || !os::is_elevated() && file_info::is_remote(&self.file) {
+            return Ok(None);
+        }
+        os::private_descriptor(os::own_sid()).map(Some)
     }
 
     /// Whether the target of a Unix link is evidently a directory. Nothing outside this directory is looked up.
@@ -130,17 +146,16 @@ impl Directory for HostHandle {
 
     fn create_dir(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
         // A restored profile must not inherit every user's right to read `C:\Users`.
-        if os::holds_profiles(&self.file) { self.create_private_dir(name) } else { self.create_dir_with(name, None) }
+        let is_private = os::holds_profiles(&self.file) || self.has_private_entries.load(Ordering::Relaxed);
+        if is_private { self.create_private_dir(name) } else { self.create_dir_with(name, None) }
     }
 
-    /// A directory that only one account can use, such as a profile, passes on its rights, so that an administrator can
-    /// restore files for that user.
     fn create_private_dir(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
-        let acl = os::acl_of(&self.file);
-        if !os::is_elevated() || acl.audience().iter().all(|sid| Some(sid.uid()) == acl.sole_writer()) {
-            return self.create_dir_with(name, None);
-        }
-        self.create_dir_with(name, Some(&os::private_descriptor(os::own_sid())?))
+        self.create_dir_with(name, self.private_descriptor()?.as_ref())
+    }
+
+    fn keep_new_entries_private(&self) {
+        self.has_private_entries.store(true, Ordering::Relaxed);
     }
 
     fn create_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {

@@ -3,7 +3,7 @@
 //! A handle that is kept for long has no access to content, so it causes no sharing violation in other programs. An
 //! operation that needs more rights reopens it.
 
-use std::{fs::File, io};
+use std::{fs::File, io, sync::atomic::AtomicBool};
 
 use ::env::files::{
     AttributeKind, Attributes, FileTime, Handle, Kind, Metadata, Name, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE,
@@ -36,6 +36,8 @@ pub struct HostHandle {
     device: u64,
     /// Whether it is the top directory of a drive or share.
     pub is_root: bool,
+    /// Whether new entries of this directory must not inherit the rights of other users.
+    pub has_private_entries: AtomicBool,
 }
 
 impl HostHandle {
@@ -43,19 +45,25 @@ impl HostHandle {
     pub fn start(path: &[u16]) -> io::Result<Self> {
         let file = open_for_metadata(None, path, Mode::Follow)?;
         let is_root = path.ends_with(&[b'\\'.into()]);
-        Self { device: file_info::volume_serial(&file).into(), file, is_root }.into_directory()
+        Self {
+            device: file_info::volume_serial(&file).into(),
+            file,
+            is_root,
+            has_private_entries: AtomicBool::default(),
+        }
+        .into_directory()
     }
 
     /// Opens or creates an entry of this directory.
     pub fn open(&self, name: Name<'_>, access: u32, mode: Mode<'_>) -> io::Result<Self> {
         let file = file::open(Some(&self.file), &native_path::name(name)?, access, mode)?;
-        Ok(Self { file, device: self.device, is_root: false })
+        Ok(Self { file, device: self.device, is_root: false, has_private_entries: AtomicBool::default() })
     }
 
     /// Opens an entry of this directory for its metadata only.
     pub fn inspect(&self, name: Name<'_>) -> io::Result<Self> {
         let file = open_for_metadata(Some(&self.file), &native_path::name(name)?, Mode::Open)?;
-        Ok(Self { file, device: self.device, is_root: false })
+        Ok(Self { file, device: self.device, is_root: false, has_private_entries: AtomicBool::default() })
     }
 
     /// Refuses anything but a directory, in particular a junction.

@@ -101,7 +101,10 @@ pub struct HostTargetFile {
 impl HostTargetFile {
     /// Creates an unfinished file, which inherits the access rights of its directory.
     pub fn create(directory: &HostHandle, name: Name<'_>) -> io::Result<Self> {
-        let handle = directory.open(name, FILE_GENERIC_WRITE, Mode::CreateFile(None))?.marked_unfinished();
+        let is_private = directory.has_private_entries.load(std::sync::atomic::Ordering::Relaxed);
+        let descriptor = if is_private { directory.private_descriptor()? } else { None };
+        let handle =
+            directory.open(name, FILE_GENERIC_WRITE, Mode::CreateFile(descriptor.as_ref()))?.marked_unfinished();
         Ok(Self { handle, len: 0, is_sparse: false })
     }
 

@@ -123,6 +123,9 @@ impl NewStorage {
             unerased = session.operator.listed_originals(existing.repository).await?;
         }
         let storage = session.operator.add_storage(self.storage, &self.credential, expect).await?;
+        if existing.is_none() {
+            probe::schedule_reading_of_disk(session, &mut storage.primary(), &self.credential).await?;
+        }
         session.operator.finish_relisting(&relistings).await?;
         findings.extend(probe::role_findings(session, &storage).await);
         Ok(AddedStorage { storage, is_renewal: existing.is_some(), findings, unerased, relistings })

@@ -8,7 +8,7 @@ use control::{
 use env::{Env, store::StoreError};
 use node_s3::client::{ProbeResult, ProbeVerdict, S3Storages};
 use protocol::{
-    record::{Storage, StorageCredential, StorageFlag},
+    record::{Location, Storage, StorageCredential, StorageFlag},
     replicated::IssueKind,
     wire,
 };
@@ -34,6 +34,24 @@ pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential)
         Err(error) => Err(error_at(storage, error)),
         Ok(findings) => Ok(with_credential_finding(findings, storage, credential)),
     }
+}
+
+/// Has the leader read a new location once a month if it is a built-in storage, where that costs nothing and finds a
+/// failing disk early. Only the answer for its marker shows that, so the location must have been added.
+pub async fn schedule_reading_of_disk(
+    session: &OperatorSession,
+    location: &mut Location,
+    credential: &StorageCredential,
+) -> Result<(), CliError> {
+    let store = session.env().storages.store(&location.storage, credential)?;
+    if store.space().await.is_ok_and(|space| space.disk.is_some()) {
+        location.settings.read_every_secs = Some(protocol::limits::COPY_READ_EVERY_SECS);
+        session
+            .operator
+            .set_location_settings(location.storage.repository, location.slot, location.settings.clone())
+            .await?;
+    }
+    Ok(())
 }
 
 /// Probes a storage that is being added, and notes in its record what it needs.

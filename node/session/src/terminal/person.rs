@@ -43,16 +43,15 @@ impl TerminalPrompter {
         controlling_terminal().map_or(Self::Absent, Self::AtTerminal)
     }
 
-    /// Asks a question. Any answer but yes is no. Without an answer in time, the result is `unattended`, and later
-    /// questions are not asked.
+    /// Asks a question. Any answer but yes is no, and so is silence, after which later questions are not asked. If
+    /// there is nobody to ask, the result is `unattended`.
     pub fn ask_yes_no(&mut self, question: &str, unattended: bool, timeout: Duration) -> bool {
         let terminal = match self {
             Self::Absent => return unattended,
             Self::AtStdin => return input::ask_yes_no(question),
             Self::AtTerminal(terminal) => &*terminal,
         };
-        let default = if unattended { "yes" } else { "no" };
-        print_stderr(&format!("{question} [y/N; {default} if nobody answers in {} seconds]", timeout.as_secs()));
+        print_stderr(&format!("{question} [y/N; no if nobody answers in {} seconds]", timeout.as_secs()));
         let read = || terminal.try_clone().and_then(|terminal| read_line(terminal, timeout)).ok().flatten();
         let mut answer = read();
         // The line may be a command that was pasted with this one.
@@ -62,7 +61,7 @@ impl TerminalPrompter {
         }
         match answer {
             Some(answer) => input::is_yes(&answer),
-            None => self.give_up(unattended),
+            None => self.give_up(),
         }
     }
 
@@ -73,21 +72,20 @@ impl TerminalPrompter {
             Self::AtStdin => return input::ask_until_yes_no(question),
             Self::AtTerminal(terminal) => &*terminal,
         };
-        let default = if unattended { "yes" } else { "no" };
-        print_stderr(&format!("{question} [y/n; {default} if nobody answers in {} seconds]", timeout.as_secs()));
+        print_stderr(&format!("{question} [y/n; no if nobody answers in {} seconds]", timeout.as_secs()));
         while let Ok(Some(answer)) = terminal.try_clone().and_then(|terminal| read_line(terminal, timeout)) {
             if input::is_yes(&answer) || input::is_no(&answer) {
                 return input::is_yes(&answer);
             }
             print_stderr(if answer.trim().is_empty() { "Please answer y or n." } else { LINE_NOT_RUN_NOTE });
         }
-        self.give_up(unattended)
+        self.give_up()
     }
 
-    fn give_up(&mut self, unattended: bool) -> bool {
-        print_stderr("Nobody has answered, so this continues as it does in a script.");
+    fn give_up(&mut self) -> bool {
+        print_stderr("Nobody has answered, which counts as no.");
         *self = Self::Absent;
-        unattended
+        false
     }
 }
 

@@ -44,8 +44,8 @@ const CONSENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// machine could see it there. If enrollment is interrupted, run the command again with the same token.
 ///
 /// If the domain has an escrow key or a recovery key, its holders can decrypt this machine's backups. On a terminal the
-/// command asks whether you accept that, also if the token comes from a pipe. It accepts if there is no terminal, with
-/// --json, or if the token was piped and nobody answers for a minute. --no-escrow declines.
+/// command asks whether you accept that, also if the token comes from a pipe. A minute without an answer declines,
+/// and so does --no-escrow. Without a terminal, or with --json, it accepts. `escrow consent` changes the choice later.
 ///
 /// If the systemd unit nuthatch-client is installed, the command starts it. On Windows and macOS, it installs and
 /// starts the service if an administrator runs it. This agent then backs up the machine according to its policy.
@@ -220,7 +220,7 @@ fn read_token(file: Option<&Path>) -> Result<Token, CliError> {
 }
 
 /// Pins the escrow key that the domain has when the machine enrolls, unless the owner declines. A company machine
-/// accepts without a question, and so does any machine at which nobody answers.
+/// accepts without a question, and so does one that a script enrolls.
 async fn accept_escrow(
     client: &mut Client,
     args: &EnrollArgs,

@@ -162,7 +162,11 @@ fn a_drawn_rollback_finishes_as_previewed_or_does_not_begin() {
         let lines = previewed.stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let named: Vec<PathBuf> = lines.filter_map(|line| Some(line["path"].as_str()?.into())).collect();
         for path in before.keys().chain(after.keys()).filter(|path| before.get(*path) != after.get(*path)) {
-            assert!(named.contains(path), "round {round}: {path:?} is not in {previewed:?}");
+            // A change of attributes is named once for all hard links.
+            let inode = |path: &Path| path.symlink_metadata().ok().map(|metadata| metadata.ino());
+            let is_adjusted_link = named.iter().any(|name| inode(name) == inode(path))
+                && before.get(path).map(|seen| &seen.content) == after.get(path).map(|seen| &seen.content);
+            assert!(named.contains(path) || is_adjusted_link, "round {round}: {path:?} is not in {previewed:?}");
         }
 
         // A lock that the snapshot lacks stays, and may protect its entry, until somebody follows the advice.

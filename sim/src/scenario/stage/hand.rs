@@ -147,6 +147,7 @@ impl Hand {
             requests_pin: false,
             stored_key: None,
             torn_paths: Default::default(),
+            is_by_hand: false,
             more: Default::default(),
         }
     }

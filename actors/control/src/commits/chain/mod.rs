@@ -9,6 +9,7 @@
 //! still look like a retry of the newest snapshot, or like a backup after a rollback, so this classification must never
 //! decide what is deleted.
 
+mod continuation;
 mod order;
 mod skipped;
 
@@ -23,6 +24,7 @@ use protocol::{
     replicated::SnapshotRecord,
 };
 
+pub use self::continuation::{commits_after_tip, follows, record_of};
 pub use self::{
     order::{DateEvidence, sort_oldest_first},
     skipped::{CommitState, commits_to_read},

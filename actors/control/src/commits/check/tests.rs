@@ -69,6 +69,7 @@ fn commit_with_a_malformed_extension_is_refused_when_new_but_stays_readable() {
         requests_pin: false,
         stored_key: None,
         torn_paths: TornPaths::TooMany,
+        is_by_hand: false,
         more: Default::default(),
     };
     let keys = [signer.public()];

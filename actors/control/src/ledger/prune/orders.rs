@@ -108,6 +108,8 @@ impl Ledger {
             PruneAction::Disable => schedule = None,
             PruneAction::Run(_) | PruneAction::Measure(_) | PruneAction::Reindex => {}
         }
+        let is_new_schedule = schedule != self.prune_schedule(&repository).1;
+        self.urgent_changes += u64::from(is_new_schedule && self.rules().backs_up_prune_schedules);
         self.prune_instructions
             .insert(repository, PruneInstructions { statement_count: number, last_statement: signed.hash(), schedule });
 

@@ -12,7 +12,7 @@ use protocol::{
 };
 
 use super::lease::{OpenLease, fenced_failure};
-use crate::ledger::Ledger;
+use crate::{commits::chain, ledger::Ledger};
 
 impl Ledger {
     /// Makes a commit object a snapshot and ends its lease. An import has an `original` time.
@@ -78,6 +78,40 @@ impl Ledger {
         }
         self.sample_usage(repository, domain);
         Ok(id)
+    }
+
+    /// Lists a backup of the lost cluster that a copy has returned after a rebuild. It must follow its client's newest
+    /// snapshot, because each later commit has signed its place in the chain.
+    pub(in crate::ledger) fn list_returned_snapshot(&mut self, returned: &SnapshotRecord) -> Result<(), Failure> {
+        let SnapshotRecord { client, repository, commit, .. } = returned;
+        let is_of_lost_cluster = commit.lease.incarnation < self.incarnation()
+            && commit.object.lease == commit.lease
+            && returned.id == SnapshotId(commit.object.hash.0)
+            && commit.segments.len() <= limits::SEGMENTS_PER_COMMIT_MAX
+            && commit.segments.iter().all(|segment| segment.lease == commit.lease);
+        let is_covered = self.floor(client, repository).is_some_and(|floor| floor.covers(commit.lease));
+        let now = self.cluster_time();
+        let state = self.enrolled_client_mut(client)?;
+        let domain = state.enrollment.domain;
+        let chain = state.chains.get(repository);
+        let tip = chain.and_then(|chain| chain.newest());
+        let is_idle = chain.is_none_or(|chain| chain.open_lease.is_none());
+        let is_newer = tip.is_none_or(|tip| tip.commit.lease < commit.lease) && chain::follows(tip, commit);
+        if !(is_of_lost_cluster && is_idle && is_newer) || is_covered {
+            return Err(Failure::invalid(format!(
+                "commit {} does not continue its client's chain",
+                returned.id.short()
+            )));
+        }
+
+        let at = returned.at.max(tip.map(|tip| tip.at).unwrap_or_default()).min(now);
+        let chain = state.chains.entry(*repository).or_default();
+        let mut adopted: Vec<_> = chain.closed_leases.extract_if(.., |lease| *lease <= commit.lease).collect();
+        adopted.retain(|lease| *lease != commit.lease);
+        let listed = SnapshotRecord { at, epoch: 0, adopted, more: Default::default(), ..returned.clone() };
+        chain.snapshots.insert(commit.sequence, listed.with_imported(returned.original_time()));
+        self.dedup_states.entry((*repository, domain)).or_default().queue_segments(client, &commit.segments);
+        Ok(())
     }
 
     /// The outcome of a commit whose lease is not open: it is a snapshot already, or never will be one.

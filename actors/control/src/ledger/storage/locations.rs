@@ -202,6 +202,10 @@ impl Ledger {
             CopyStep::Corrupt { slot, objects } => record_corrupt(self.location_mut(repository, *slot)?, objects),
             CopyStep::Checked { damage, examined } => record_check(state, CopyDamage::clone(damage), examined),
             CopyStep::Returned(backups) => record_returned_backups(state, backups, now),
+            CopyStep::Relisted(snapshot) if snapshot.repository == *repository => {
+                self.list_returned_snapshot(snapshot)?
+            }
+            CopyStep::Relisted(_) => return Err(Failure::invalid("that snapshot is in another storage")),
         }
         Ok(())
     }

@@ -6,6 +6,7 @@
 //! Invariant: a machine has a named job only if the job has sources there, or a manual schedule of its own. The settings
 //! of any other job have no effect, so what remains of a removed job expires nothing.
 
+mod first_rule;
 mod main_only;
 mod refusals;
 mod section;
@@ -21,6 +22,7 @@ use protocol::{
 };
 
 pub use self::{
+    first_rule::keep_inherited_rules,
     main_only::keep_new_exclusions_to_main,
     refusals::{check_job_limits, check_job_names},
     section::{job_section, set_job_section, split_preset_for_job},

@@ -9,16 +9,15 @@ pub(super) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use actors_net::unreadable::GIVE_UP_AFTER;
-use control::commits::chain::{self, DateEvidence};
+use control::commits::chain::{self, commits_after_tip};
 use env::{Clock, ObjectStore};
 use futures_util::future::join_all;
 use protocol::{
     failure::{Code, Failure},
     format::commit::{CommitBody, CommitObject},
-    ids::{ClientId, LeaseId, PublicKey, RepositoryId, SnapshotId},
+    ids::{ClientId, LeaseId, PublicKey, RepositoryId},
     names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{Enrollment, Floor, SnapshotRecord, ledger::Item},
-    time::UnixMillis,
 };
 
 use super::objects::{self, storage_failure};
@@ -26,8 +25,6 @@ use super::objects::{self, storage_failure};
 /// Commits that are read at the same time: a large fleet makes tens of thousands between two
 /// backups of its ledger, and a storage takes some time for each.
 const READS_AT_ONCE: usize = 16;
-/// The largest accepted gap in sequence numbers, so that a malicious client cannot exhaust the counter.
-const GAP_MAX: u64 = 1 << 20;
 /// The number of known commits to read when testing whether a storage denies everything.
 const KNOWN_READ: usize = 4;
 
@@ -219,26 +216,8 @@ impl<'a> CommitScan<'a> {
             return;
         };
 
-        let fits_name = body.client == client
-            && body.repository == self.repository
-            && body.domain == enrollment.domain
-            && body.lease == name.lease;
-        // The ledger enforces the same rule.
-        let has_own_segments = body.segments.iter().all(|segment| segment.lease == name.lease);
-        if !fits_name || !has_own_segments {
-            return;
-        }
-        let record = SnapshotRecord {
-            id: SnapshotId(name.hash.0),
-            client,
-            repository: self.repository,
-            at: body.at,
-            epoch: 0,
-            commit: body.facts(name),
-            adopted: Vec::new(),
-            more: Default::default(),
-        };
-        self.candidates.entry(client).or_default().push(record.with_imported(body.original_time));
+        let Some(record) = chain::record_of(&body, name, enrollment, self.repository) else { return };
+        self.candidates.entry(client).or_default().push(record);
     }
 
     /// Turns the candidates that continue each client's chain into items.
@@ -266,44 +245,6 @@ impl<'a> CommitScan<'a> {
         }
         result
     }
-}
-
-/// Selects the commits that continue a client's chain after `tip`, its last snapshot in the backup, oldest first. The
-/// result may have gaps where commits were lost.
-fn commits_after_tip(
-    tip: Option<&SnapshotRecord>,
-    mut commits: Vec<SnapshotRecord>,
-    now: UnixMillis,
-) -> Vec<SnapshotRecord> {
-    let tip_id = tip.map(|tip| tip.id);
-    let tip_sequence = tip.map_or(0, |tip| tip.commit.sequence);
-    commits.retain(|record| tip.is_none_or(|tip| tip.commit.lease != record.commit.lease));
-    commits.extend(tip.cloned());
-    // A rolled-back ledger grants leases again, so they alone give no order. The cluster's time in a commit is
-    // encrypted.
-    let sorted = chain::sort_oldest_first(commits, &DateEvidence { now, ..DateEvidence::default() });
-
-    let mut chain: Vec<SnapshotRecord> = Vec::new();
-    for record in sorted.into_iter().rev().take_while(|record| Some(record.id) != tip_id) {
-        let commit = &record.commit;
-        // A client's leases do not overlap. If a later commit builds on an earlier snapshot, the commits in between
-        // were never accepted, or only by a ledger that was lost.
-        let precedes_next = chain.last().is_none_or(|next| match next.commit.sequence.checked_sub(commit.sequence) {
-            None | Some(0) => false,
-            Some(1) => next.commit.previous == Some(record.id),
-            Some(_) => true,
-        });
-        let follows_tip = match commit.sequence.checked_sub(tip_sequence) {
-            None | Some(0) => false,
-            Some(1) => commit.previous == tip_id,
-            Some(gap) => gap <= GAP_MAX,
-        };
-        if precedes_next && follows_tip {
-            chain.push(record);
-        }
-    }
-    chain.reverse();
-    chain
 }
 
 /// Whether the storage can read at least one of the newest of these commits.

@@ -16,6 +16,7 @@ use protocol::{
         kit::Kit,
         pruned,
     },
+    ids::SnapshotId,
     ids::{DomainId, EncryptionKey, LeaseId, PublicKey, SeriesId, Sha256, TokenId},
     names::MARKER,
     replicated::ClientKeys,
@@ -126,6 +127,7 @@ impl Shelf {
             requests_pin: false,
             stored_key: None,
             torn_paths: Default::default(),
+            is_by_hand: false,
             more: Default::default(),
         };
         let bytes = CommitObject::sign(&body, &client.signer);

@@ -88,11 +88,18 @@ impl KnownChunks {
         self.parent_secrets.lock().unwrap_or_else(PoisonError::into_inner).insert(secret);
     }
 
-    /// A parent's chunk with this plaintext under an earlier secret than `secret`.
-    pub fn get_from_before_rotation(&self, keys: &RepoKeys, secret: Under, plaintext: &[u8]) -> Option<KnownChunk> {
+    /// A parent's chunk with this plaintext under another secret than `secret`: one from before a rotation, or from
+    /// before the file became private or public.
+    pub fn get_under_other_secret(&self, keys: &RepoKeys, secret: Under, plaintext: &[u8]) -> Option<KnownChunk> {
         let secrets = self.parent_secrets.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let is_earlier =
-            |other: &Under| std::mem::discriminant(other) == std::mem::discriminant(&secret) && *other < secret;
+        let may_change_kind = (plaintext.len() as u64) < limits::PRIVATE_FILE_BYTES_MAX;
+        let is_earlier = |other: &Under| {
+            if std::mem::discriminant(other) == std::mem::discriminant(&secret) {
+                *other < secret
+            } else {
+                may_change_kind
+            }
+        };
         let mut earlier_keys = secrets.into_iter().filter(is_earlier).filter_map(|other| keys.chunk_key(other).ok());
         earlier_keys.find_map(|key| self.get(&key.message_key(plaintext)))
     }

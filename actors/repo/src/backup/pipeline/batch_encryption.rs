@@ -167,8 +167,9 @@ impl BatchEncryption {
         let chunk = &self.batch.chunks[position];
         let split_depth = small_cutter.depth_at(chunk.file_offset);
         let identify = |range: Range<usize>| {
-            // A small chunk is as easy to guess as a small file, and gets the same secret.
-            let is_private = keys.encrypts_privately(range.len() as u64);
+            // A small chunk is as easy to guess as a small file, but a trusting domain shares all large files.
+            let may_be_shared = true;
+            let is_private = keys.encrypts_privately(range.len() as u64, may_be_shared);
             self.identify(range, is_private, split_depth)
         };
         small_cutter
@@ -189,7 +190,7 @@ impl BatchEncryption {
         let secret = if is_private { keys.newest_own_secret() } else { keys.newest_data_secret() };
         let key = keys.chunk_key(secret)?.message_key(plaintext);
         // Unchanged data keeps its id after a rotation. With a new one it would count as lost, and cause a hold.
-        let known = known_chunks.get(&key).or_else(|| known_chunks.get_from_before_rotation(keys, secret, plaintext));
+        let known = known_chunks.get(&key).or_else(|| known_chunks.get_under_other_secret(keys, secret, plaintext));
         Ok(ChunkIdentity { range, split_depth, secret, key, known })
     }
 

@@ -510,6 +510,7 @@ impl WriterState {
             requests_pin: import.is_some_and(|import| import.origin.is_pinned),
             stored_key: keys.stored_key.clone(),
             torn_paths: torn_paths::of_backup(keys, &problems, &self.predecessor.torn_paths),
+            is_by_hand: run.rules.is_by_hand && run.stream.is_none(),
             more: Extensions::default(),
         };
 

@@ -72,6 +72,8 @@ pub struct BackupRules {
     pub policy_revision: Option<u64>,
     /// Whether the series began with fewer sources.
     pub has_added_sources: bool,
+    /// Whether the backup belongs to neither the policy nor a job.
+    pub is_by_hand: bool,
     /// Whether the files that are walked include online copies of databases.
     pub has_online_copies: bool,
     /// The sources of a policy that were not found. The commit records them, so that retention holds their snapshots.

@@ -83,3 +83,9 @@ pub fn make_private(entry: &mut Entry) {
         entry.xattrs.retain(|xattr| xattr.name.0 != b"system.posix_acl_access");
     }
 }
+
+/// Whether a stored path is in a user's profile on Windows, or above one. Snapshots do not have the rights of Windows.
+pub fn may_have_profile(path: &Path) -> bool {
+    let mut below_drive = path.iter().skip(2).map(|name| name.to_string_lossy().to_lowercase());
+    below_drive.next().is_none_or(|name| name == "users") && below_drive.next().is_none_or(|name| name != "public")
+}

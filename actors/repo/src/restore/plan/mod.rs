@@ -142,6 +142,9 @@ pub async fn set_up_and_restore(
     if platform.has_owners() && prepared.rights.target_stores_modes && !is_in_place {
         exposure = Exposure::find(&view, &snapshot, &run, &owners, prepared.rights.own_ids.0).await?;
     }
+    if let Some(target) = prepared.directory.as_ref().filter(|_| !is_in_place && privacy::may_have_profile(start)) {
+        target.keep_new_entries_private();
+    }
     let planner = BatchPlanner::new(
         &context,
         view.trees,

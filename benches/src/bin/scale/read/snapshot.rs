@@ -217,6 +217,7 @@ impl SnapshotWriter<'_> {
             requests_pin: false,
             stored_key: None,
             torn_paths: Default::default(),
+            is_by_hand: false,
             more: Default::default(),
         };
         let bytes = CommitObject::sign(&body, &self.author.signer);

@@ -73,10 +73,8 @@ pub fn print_next_steps(remains: &RecoveredCluster, known_keyset: u64, output: C
     }
     if remains.promoted_storage.is_some() {
         note(&format!(
-            "After a rebuild from a copy, add a new one with {}, and print the recovery kits again. Turn pruning on \
-             with {} only when you have recovered the lost machines and found their newest files.",
-            command!("nuthatch storage copy add"),
-            command!("nuthatch storage prune --enable")
+            "After a rebuild from a copy, add a new one with {}, and print the recovery kits again.",
+            command!("nuthatch storage copy add")
         ));
     }
     if remains.is_unmarked {

@@ -216,7 +216,8 @@ async fn rebuild(
     }
 
     let home_path = args.change.home.path()?;
-    let rebuilt = carry_out(env, &home_path, &remains, &args.orchestrators, (root, root_copy.as_ref()), &trust).await?;
+    let rebuilt =
+        carry_out(env, &home_path, &remains, &args.orchestrators, (root, root_copy.as_ref()), &trust, output).await?;
     let keyset = rebuilt.roster.keyset_record.version().keyset;
     let voters = rebuilt.roster.voters().len();
     output.result(ClusterRebuildReport { acted: true, plan, keyset, voters }, || {
@@ -242,6 +243,7 @@ pub async fn carry_out(
     candidates: &[AdoptionCandidate],
     (root, root_copy): (&Signer, Option<&RootKeyCopy>),
     trust: &TrustAnchors,
+    output: CommandOutput,
 ) -> Result<RebuiltCluster, CliError> {
     let home = OperatorHome::of(env);
     if let Some(root_copy) = root_copy {
@@ -256,6 +258,23 @@ pub async fn carry_out(
         home.put_root_key(&root_copy.encrypted)?;
     }
     home.save_cluster(&remains.keyset.1.name, &rebuilt.trust)?;
+
+    let operator = actors_operator::Operator::new(env, *admin_seed, rebuilt.trust.clone())?;
+    for (repository, options) in &remains.prune_schedules {
+        let refusal = if remains.is_safe_to_prune() {
+            let enabled = operator.order_prune(*repository, protocol::replicated::PruneAction::Enable(*options)).await;
+            enabled.err().map(|failure| failure.to_string())
+        } else {
+            Some("the cluster may not know all backups".into())
+        };
+        if let Some(reason) = refusal {
+            let enable = command!("nuthatch storage prune --enable");
+            output.note(&format!(
+                "Note: Pruning stays off: {reason}. Once the lost machines have their files, run {enable}."
+            ));
+        }
+    }
+    operator.close().await;
     Ok(rebuilt)
 }
 
@@ -319,6 +338,9 @@ pub fn describe_steps(remains: &RecoveredCluster, names: &[&str]) -> Vec<String>
         format!("make these its only orchestrators: {}", text::escape_controls(&names.join(", "))),
         "invalidate all unused tokens".into(),
     ];
+    if !remains.prune_schedules.is_empty() && remains.is_safe_to_prune() {
+        would.push("turn weekly pruning on, as it was".into());
+    }
     for location in &remains.excluded_locations {
         would.push(format!("remove {:?} from the cluster, and leave its objects as they are", location.storage.name));
     }

@@ -357,7 +357,10 @@ impl NewCopy {
         // the copy is added, which that sheet does not show.
         ClusterSheet::is_missing(session).await?;
         let submitted = session.operator.add_copy(copy, &credential, self.settings.apply(settings)).await;
-        let location = submitted.map_err(|failure| advise_after_lost_reply(failure.into()))?;
+        let mut location = submitted.map_err(|failure| advise_after_lost_reply(failure.into()))?;
+        if !self.adopt && !location.settings.is_removable && self.settings.read_every.is_none() {
+            probe::schedule_reading_of_disk(session, &mut location, &credential).await?;
+        }
         findings.extend(probe::role_findings(session, &location.storage).await);
         probe::require_role_credential(&location.storage, &findings)?;
         let mut risks: Vec<String> = risk_warnings(&findings).collect();

@@ -52,7 +52,7 @@ pub struct CopySetArgs {
 
 /// A value that can be turned off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct ValueOrOff(Option<u64>);
+pub(super) struct ValueOrOff(Option<u64>);
 
 /// The options that change a location's settings.
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
@@ -69,7 +69,7 @@ pub struct CopySettingsArgs {
     /// Read and verify every object once in this period, or `off`. A new disk has 30d; a new bucket is not read,
     /// because downloads cost money.
     #[arg(long, value_name = "DURATION", value_parser = parse_period)]
-    read_every: Option<ValueOrOff>,
+    pub(super) read_every: Option<ValueOrOff>,
 }
 
 impl CopySettingsArgs {

@@ -185,7 +185,6 @@ fn first_policy(sources: &[String], storage: Option<&Path>) -> Result<Layer, Cli
     if let Some(storage) = storage {
         changes.push(format!("exclude+={}", literal_pattern(&storage.to_string_lossy())));
     }
-    changes.push("fs_snapshot=auto".into());
     changes.push("local_users+=restore,backup".into());
     apply_settings(changes.into_iter(), layer)
 }

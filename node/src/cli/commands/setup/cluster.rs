@@ -36,8 +36,7 @@ use node_session::{
 use protocol::{
     crypto::adoption::AdoptionCode,
     failure::Code,
-    limits,
-    record::{Layer, LocationSettings, Selector, Storage, StorageCredential, StorageFlag, Trust},
+    record::{Layer, Selector, Storage, StorageCredential, StorageFlag, Trust},
     replicated::{PruneAction, PruneOptions},
 };
 
@@ -143,9 +142,6 @@ pub async fn configure(
         if is_unfinished || args.irreversible {
             enable_pruning(session, &storage, state.choices.irreversible, output).await?;
         }
-        if is_unfinished && state.directory.is_some() {
-            schedule_monthly_read(session, &storage).await?;
-        }
         if is_unfinished {
             Box::pin(this_machine::enroll(session, state, output)).await?;
         }
@@ -193,13 +189,6 @@ pub async fn describe_cluster(session: &OperatorSession, state: &SetupState) -> 
         has_pruning: pruning.iter().any(|status| status.repository == storage.repository && status.schedule.is_some()),
         token: None,
     })
-}
-
-/// Has the leader read the built-in storage once a month, which costs nothing and finds a failing disk early.
-async fn schedule_monthly_read(session: &OperatorSession, storage: &Storage) -> Result<(), CliError> {
-    let primary = storage.primary();
-    let settings = LocationSettings { read_every_secs: Some(limits::COPY_READ_EVERY_SECS), ..primary.settings };
-    Ok(session.operator.set_location_settings(storage.repository, primary.slot, settings).await?)
 }
 
 /// The storage that this setup has added, or the only one if someone has finished that step by hand.
@@ -296,7 +285,7 @@ pub async fn set_policy(
 
 /// Turns on scheduled pruning. The orchestrator refuses it on a storage that does not delay deletion, unless
 /// `irreversible` is set. That is only a note, because backups work all the same.
-pub async fn enable_pruning(
+async fn enable_pruning(
     session: &OperatorSession,
     storage: &Storage,
     irreversible: bool,

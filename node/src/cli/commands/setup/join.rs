@@ -57,6 +57,7 @@ pub async fn run(args: &SetupArgs, home: &Path, output: CommandOutput) -> Result
         config: &config,
     };
     // The next step is for another machine, so it must not repeat the options of this command.
+    let ending = server.hand_over(&state, home, None).await;
     output.result(report, || {
         let next_step = match &code {
             Some(code) => format!(
@@ -68,7 +69,7 @@ pub async fn run(args: &SetupArgs, home: &Path, output: CommandOutput) -> Result
             ),
             None => "This orchestrator belongs to a cluster already.".into(),
         };
-        format!("{next_step}\n\n{}", server.describe(&state, home, None))
+        format!("{next_step}\n\n{}", ending)
     });
 
     server.finish(&mut signals).await?;

@@ -4,6 +4,7 @@
 //! interruption. It touches no cluster, storage directory or configuration that `setup.json` does not claim.
 
 mod answers;
+mod at_boot;
 mod cluster;
 mod household;
 mod join;
@@ -317,13 +318,13 @@ async fn conclude(
             let start = advice::start_agent_command(&this_machine::data_dir()?);
             output.note(&format!("Note: To back up the server's own folders again, start its agent: {start}"));
         }
-        summary.print(Some(server.describe(state, home, agent.as_ref())), output);
+        summary.print(Some(server.hand_over(state, home, agent.as_ref()).await), output);
     } else if state.own_sources.is_some() && args.is_guided(output) {
         summary.print(None, output);
         let backup = Box::pin(protect_this_machine(home, state, &server, output)).await;
         exit = if exit == CommandExit::Success { backup } else { exit };
     } else {
-        summary.print(Some(server.describe(state, home, None)), output);
+        summary.print(Some(server.hand_over(state, home, None).await), output);
     }
     server.finish(&mut signals).await?;
     Ok(exit)
@@ -357,6 +358,6 @@ async fn protect_this_machine(
             Err(error) => exit = failed(error),
         }
     }
-    print_line(&advice::render(&server.describe(state, home, agent.as_ref())));
+    print_line(&advice::render(&server.hand_over(state, home, agent.as_ref()).await));
     exit
 }

@@ -81,16 +81,24 @@ impl SetupServer {
     }
 
     /// Says whether the server keeps running, and how to stop and start it. `agent` runs in the background too.
-    pub fn describe(&self, state: &SetupState, home: &Path, agent: Option<&ChildNode>) -> String {
+    /// A server in the background is also set up to start after a reboot.
+    pub async fn hand_over(&self, state: &SetupState, home: &Path, agent: Option<&ChildNode>) -> String {
         let command = command!("nuthatch node run --config {}", state.config_path(home).display()).line();
         let server = if self.lifetime == ServerLifetime::Background { self.child.as_ref() } else { None };
         let ids: Vec<String> =
             server.into_iter().chain(agent).filter_map(ChildNode::id).map(|id| id.to_string()).collect();
         if !ids.is_empty() {
+            let mut configs = Vec::from_iter((!state.is_service).then(|| state.config_path(home)));
+            let agent_data = super::this_machine::data_dir().ok().filter(|_| state.own_sources.is_some());
+            configs.extend(agent_data.map(|data| data.join(crate::service::manager::CONFIG)));
+            let at_boot = super::at_boot::arrange(&configs).await;
             return format!(
                 "Nuthatch runs in the background. To stop it: kill {}\n\
-                 After that, or after a reboot, {setup} starts it again.",
+                 After that, {setup} starts it again.\n{}",
                 ids.join(" "),
+                at_boot
+                    .as_deref()
+                    .unwrap_or("Run that after each reboot too, because you have neither systemd nor cron."),
                 setup = command!("nuthatch setup").as_written()
             );
         }

@@ -77,9 +77,9 @@ pub struct RebuildChoices {
     /// Whether the server is not lost but was rolled back, and keeps its configuration, its page and its disks.
     #[serde(default)]
     pub is_in_place: bool,
-    /// Whether the rebuild turns weekly pruning on.
+    /// The names of the admins whose keys were not on the lost server.
     #[serde(default)]
-    pub may_prune: bool,
+    pub kept_admins: Vec<String>,
 }
 
 /// The client that the lost server was, and whose folders come back to this machine.

@@ -49,6 +49,7 @@ pub(crate) struct AlertTargetForm {
     url: String,
     token: String,
     weekly_report: Option<String>,
+    allow_http: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -117,6 +118,9 @@ impl AlertTargetForm {
             if !self.token.trim().is_empty() || self.service == "matrix" {
                 add = add.option("--header-file", "headers");
             }
+            if self.allow_http.is_some() {
+                add = add.flag("--allow-http");
+            }
         } else {
             notify::describe(&self.channel()?).map_err(PageError::invalid)?;
             add = self.recipients().iter().fold(add, |add, address| add.option("--mail", address));
@@ -173,6 +177,10 @@ async fn add_target(
     let command = form.command(page)?;
     let channel = form.channel()?;
     let destination = notify::describe(&channel).map_err(PageError::invalid)?;
+    if notify::exposes_secret(&channel) && form.allow_http.is_none() {
+        return Err(PageError::invalid("plain HTTP would show the address and the token to anyone on the network")
+            .hint("Use an https:// address. On a network that you trust, tick the box that allows plain HTTP."));
+    }
     if with_page_timeout(session.operator.alert_targets()).await?.iter().any(|target| target.name == name) {
         return Err(PageError::invalid(format!("a target named {} exists already", safe_text(&name)))
             .hint("Choose another name, or first remove that target on the Alerts page."));

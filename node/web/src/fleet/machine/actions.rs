@@ -8,7 +8,10 @@ use axum::{
     response::Response,
 };
 use control::policy::{FieldChange, Policies};
-use node_admin::{client::rename, policy::amendment::PendingAmendment};
+use node_admin::{
+    client::rename,
+    policy::{amendment::PendingAmendment, expiring::ExpiryConsent},
+};
 use node_host::human;
 use node_session::{create::tokens, lookup::clients, options::value_parsers};
 use protocol::{
@@ -63,6 +66,9 @@ pub(crate) struct MachineActionForm {
     /// Whether to show what a change of tags would do, instead of saving it.
     #[serde(default)]
     preview: bool,
+    /// The number of expiring snapshots that the preview of that change has shown.
+    #[serde(default)]
+    at_stake: u64,
     /// The machine's name, typed to confirm a revocation.
     #[serde(default)]
     confirm: String,
@@ -218,7 +224,8 @@ async fn change_tag(
         Ok(after)
     };
 
-    let amendment = with_page_timeout(PendingAmendment::new(&fleet.session, "", form.preview)).await?;
+    let mut amendment = with_page_timeout(PendingAmendment::new(&fleet.session, "", form.preview)).await?;
+    amendment.consent = ExpiryConsent::Previewed(form.at_stake);
     let outcome = amendment.apply(&change).await?;
     if form.preview {
         let action = if adds { "tag" } else { "untag" };

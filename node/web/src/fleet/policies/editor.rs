@@ -30,7 +30,7 @@ use protocol::{
 use super::{
     controls::{RadioChoice, radio_choices, suggestions},
     form::{Inputs, PolicyFormEdit, SubmittedForm, change_message, merge_with_stored, own_setting},
-    preview::{PolicyPreviewPage, redirect_after_save},
+    preview::{PolicyPreviewPage, consent_of, redirect_after_save},
 };
 use crate::{
     command::CommandLine,
@@ -395,12 +395,17 @@ async fn preview_or_save(
     }
     let command = if clears { base_command.flag("--clear") } else { edit.command(&base_command) };
 
-    let amendment = with_page_timeout(PendingAmendment::new(&fleet.session, &message, !saves)).await?;
+    let mut amendment = with_page_timeout(PendingAmendment::new(&fleet.session, &message, !saves)).await?;
+    amendment.consent = consent_of(form);
+    let clients = amendment.names.clients().await.unwrap_or_default();
     let replace = |before: &Policies| -> Result<Policies, Failure> {
         let mut after = before.clone();
         match after.insert(subject.selector.clone(), layer.clone()).unwrap_or_default() {
             // `insert` returns the policy as it is stored now. Anything but the old or the new one is a conflict.
-            current if current == subject.stored || current == layer => Ok(after),
+            current if current == subject.stored || current == layer => {
+                policy::keep_inherited_rules(before, &mut after, (&subject.selector, &subject.job), clients);
+                Ok(after)
+            }
             _ => Err(Failure::new(Code::Invalid, CONFLICT_MESSAGE)),
         }
     };

@@ -26,6 +26,13 @@ use crate::{
 /// The most machines that are named, and the most snapshots that are listed for each. The rest are counted.
 const MACHINES_MAX: usize = 60;
 const SNAPSHOTS_MAX: usize = 100;
+/// The input with which a preview says how many snapshots it has shown to expire.
+const AT_STAKE: &str = "at_stake";
+
+/// The expiries that the preview of a submitted form has shown.
+pub(super) fn consent_of(form: &SubmittedForm) -> expiring::ExpiryConsent {
+    expiring::ExpiryConsent::Previewed(form.get(AT_STAKE).and_then(|count| count.parse().ok()).unwrap_or(0))
+}
 
 #[derive(Template)]
 #[template(path = "fleet/preview.html")]
@@ -90,6 +97,8 @@ pub(crate) fn redirect_after_save(
 struct RetentionPreview {
     summary: String,
     expiring: u64,
+    /// The value of the input [`AT_STAKE`].
+    at_stake: u64,
     /// The number of machines with new rules that were not evaluated.
     unchecked: u64,
     machines: Vec<MachineExpiry>,
@@ -118,7 +127,13 @@ impl RetentionPreview {
             0 => format!("Checked {checked} with new rules. No snapshot would be forgotten now."),
             _ => format!("Checked {checked} with new rules. {} would be forgotten.", totals.count_text()),
         };
-        Self { summary, expiring: totals.expiring_at_most(), unchecked: totals.clients_unchecked, machines }
+        Self {
+            summary,
+            at_stake: totals.at_stake(),
+            expiring: totals.expiring_at_most(),
+            unchecked: totals.clients_unchecked,
+            machines,
+        }
     }
 }
 
@@ -162,7 +177,11 @@ impl PolicyPreviewPage {
             let more = machines.split_off(MACHINES_MAX - 1).len() as u64;
             machines.push(format!("and {} more", human::count(more)));
         }
-        let inputs = form.clone().into_iter().filter(|(name, _)| name != "action" && name != "message").collect();
+        let inputs = form
+            .clone()
+            .into_iter()
+            .filter(|(name, _)| !["action", "message", AT_STAKE].contains(&name.as_str()))
+            .collect();
         let effects = PolicyEffectsView::new(&outcome.consequences);
         let title = safe_text(who);
         let diff = PolicyDiffView::new(outcome.changes);

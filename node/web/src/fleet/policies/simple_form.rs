@@ -18,7 +18,7 @@ use protocol::{
 
 use super::{
     form::{SubmittedForm, change_message},
-    preview::{PolicyPreviewPage, redirect_after_save},
+    preview::{PolicyPreviewPage, consent_of, redirect_after_save},
     simple_settings::{MenuChoice, SimpleSettings, exclusions, settings_in_words},
 };
 use crate::{
@@ -110,6 +110,16 @@ impl JobSettingsPage {
 
         let present = resolve_job(policies, &machine, &job);
         let was = SimpleSettings::of(&present);
+        let mut typed = was.clone();
+        if is_new {
+            // The machine's own patterns were typed for its other folders.
+            let is_own = |origin: &SettingOrigin| matches!(origin, SettingOrigin::Policy(Selector::Client(_), _));
+            let shared = present
+                .items("exclude")
+                .iter()
+                .filter(|item| item.origin != SettingOrigin::Default && !is_own(&item.origin));
+            typed.exclude = shared.map(|item| policy::shown_value(&item.text)).collect::<Vec<_>>().join("\n");
+        }
         let is_named = !is_new && !job.is_main();
         // A job that outlasts its removal from the machine's own policy is defined by another policy too.
         let is_removable =
@@ -118,7 +128,7 @@ impl JobSettingsPage {
             job: if is_new { typed_name.to_owned() } else { job.to_string() },
             is_new,
             is_removable,
-            typed: was.clone(),
+            typed,
             plans: was.retention_plans(&present),
             was,
             built_in_exclusions: exclusions(&present, true),
@@ -240,7 +250,8 @@ async fn preview_or_save(
     if !message.is_empty() {
         command = command.option("--message", &message);
     }
-    let amendment = with_page_timeout(PendingAmendment::new(&fleet.session, &message, !saves)).await?;
+    let mut amendment = with_page_timeout(PendingAmendment::new(&fleet.session, &message, !saves)).await?;
+    amendment.consent = consent_of(form);
     let outcome = amendment.apply(&apply).await?;
     if saves {
         let text = format!("Saved the settings of {}.", machine.name);

@@ -34,6 +34,8 @@ pub struct ScanFrame {
     pub directory: Option<Arc<dyn Directory>>,
     /// Whether an ignore file excludes it or an ancestor, so that it is walked only to reach a source.
     pub is_ignored: bool,
+    /// Whether its mode keeps some local accounts out.
+    pub is_private: bool,
     pub pending_names: PendingNames,
     pub parent_cursor: ParentCursor,
     /// The parents' entries that are still there, and that were not read again.
@@ -83,6 +85,7 @@ impl ScanFrame {
         Self {
             directory,
             is_ignored: false,
+            is_private: false,
             pending_names,
             parent_cursor,
             retained_entries: 0,

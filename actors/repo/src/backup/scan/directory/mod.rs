@@ -92,6 +92,11 @@ impl DirectoryStack {
         self.frames.is_empty()
     }
 
+    /// Whether every local account can enter the current directory.
+    pub fn admits_everyone(&self) -> bool {
+        !self.frames.iter().any(|frame| frame.is_private)
+    }
+
     pub fn frames(&self) -> &[ScanFrame] {
         &self.frames
     }

@@ -49,6 +49,8 @@ pub struct OpenSourceFile {
     pub is_stream: bool,
     /// Whether the input is a reflink copy of the file.
     pub is_reflink_copy: bool,
+    /// Whether every local account can read it. That is unknown for a stream or an import.
+    pub is_public: bool,
     /// Its metadata when it was opened.
     pub metadata: Metadata,
     /// Whether any later change will show in its timestamps.
@@ -107,6 +109,7 @@ impl OpenSourceFile {
             torn_reason: None,
             is_stream: false,
             is_reflink_copy: false,
+            is_public: false,
             next_hole_offset: if has_holes { 0 } else { u64::MAX },
             metadata,
             has_reliable_timestamps,
@@ -290,7 +293,9 @@ impl OpenSourceFile {
             let split_rule = if is_short || self.is_before_first_chunk { SplitRule::Never } else { rule_by_parent };
             self.is_before_first_chunk = false;
             let range = self.uncut_offset..self.uncut_offset + chunk_len;
-            batch.add_chunk(range, file_offset, self.metadata.len, split_rule);
+            let is_ended_stream = is_end_of_data && self.metadata.len == u64::MAX;
+            let file_len = if is_ended_stream { self.bytes_read } else { self.metadata.len };
+            batch.add_chunk(range, file_offset, file_len, self.is_public, split_rule);
             self.uncut_offset += chunk_len;
         }
     }

@@ -106,9 +106,17 @@ impl BatchBuilder {
         self.add_item(item, 0);
     }
 
-    /// Makes a range of the data the next chunk of a file. The file's length decides which secret encrypts it.
-    pub fn add_chunk(&mut self, range: Range<usize>, file_offset: u64, file_len: u64, split_rule: SplitRule) {
-        let is_private = self.keys.encrypts_privately(file_len);
+    /// Makes a range of the data the next chunk of a file. The file's length and audience decide which secret
+    /// encrypts it.
+    pub fn add_chunk(
+        &mut self,
+        range: Range<usize>,
+        file_offset: u64,
+        file_len: u64,
+        is_public: bool,
+        split_rule: SplitRule,
+    ) {
+        let is_private = self.keys.encrypts_privately(file_len, is_public);
         self.batch.chunks.push(PlaintextChunk { range, file_offset, is_private, split_rule });
         self.add_small_item(WalkItem::Chunk);
     }

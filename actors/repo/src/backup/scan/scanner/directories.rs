@@ -34,6 +34,7 @@ use crate::{
     paths,
 };
 
+const OTHERS_ENTER: u32 = 0o001;
 const ENCRYPTED_AND_LOCKED: &str = "it is encrypted and locked";
 
 impl SourceScanner {
@@ -292,11 +293,13 @@ impl SourceScanner {
         }
         let earlier = self.take_earlier_directory(id, &mut entry);
 
+        let is_private = entry.attributes.mode & OTHERS_ENTER == 0;
         let variable_len = xattrs_memory_bytes(&entry.xattrs);
         self.store_entry(WalkItem::EnterDirectory(entry), variable_len);
         self.stack.descend(path, directory, pending_names, parent_entries);
         if let Some(frame) = self.stack.current_mut() {
             frame.id = id;
+            frame.is_private = is_private;
         }
         self.set_earlier_version(earlier);
     }

@@ -38,6 +38,7 @@ const RETRY_BYTES_MAX: u64 = 64 << 20;
 /// A file that is expected to change gets no retry if it is longer than this, because every attempt would upload its
 /// changed chunks.
 const CHANGING_FILE_BYTES_MAX: u64 = 8 << 20;
+const OTHERS_READ: u32 = 0o004;
 
 impl SourceScanner {
     /// Opens a file; the next steps read it.
@@ -131,6 +132,7 @@ impl SourceScanner {
     /// Has the next steps read this file from its start.
     fn read_from_start(&mut self, mut open_file: OpenSourceFile, previous_chunks: PreviousChunks) {
         open_file.previous_chunks = Some(previous_chunks);
+        open_file.is_public = open_file.metadata.mode & OTHERS_READ != 0 && self.stack.admits_everyone();
         self.current_file.start_reading(open_file, &self.batch);
     }
 

@@ -7,6 +7,7 @@ mod attached_copies;
 mod fill;
 mod former_client;
 mod in_place;
+mod lost_keys;
 pub mod own_folders;
 mod plan;
 pub mod source;
@@ -72,6 +73,9 @@ pub struct RebuildArgs {
     /// Leave out another storage or location that is lost, as for `cluster rebuild`. Can be repeated.
     #[arg(long, value_name = "NAME", conflicts_with = "join")]
     without: Vec<String>,
+    /// Keep this admin, whose key was not on the lost server. All others are removed. Can be repeated.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["join", "in_place"])]
+    keep_admin: Vec<String>,
     /// Rebuild without asking. Without it, a script gets only a preview.
     #[arg(long, conflicts_with = "join")]
     yes: bool,
@@ -186,9 +190,6 @@ pub async fn run(
             }
             if state.stage < SetupStage::Done && !Box::pin(reattach_disks(session, home, state, output)).await? {
                 exit = CommandExit::Failed;
-            }
-            if state.stage < SetupStage::Done {
-                Box::pin(resume_pruning(session, state, output)).await?;
             }
             state.stage = SetupStage::Done;
             state.save(home)?;
@@ -387,11 +388,12 @@ async fn carry_out(
         public_address: None,
         code: cluster::adoption_code(state).await?,
     }];
-    Box::pin(rebuild::carry_out(env, home, &remains, &candidates, (&key.root, Some(&key)), &key.trust)).await?;
-    state.stage = SetupStage::StorageAdded;
-    if let Some(rebuild) = &mut state.rebuild {
-        rebuild.may_prune &= exit == CommandExit::Success;
+    // A pin or a snapshot may be missing, so a person decides about pruning.
+    if exit != CommandExit::Success || state.is_rebuilt_in_place() {
+        remains.prune_schedules.clear();
     }
+    Box::pin(rebuild::carry_out(env, home, &remains, &candidates, (&key.root, Some(&key)), &key.trust, output)).await?;
+    state.stage = SetupStage::StorageAdded;
     state.save(home)?;
 
     if state.is_rebuilt_in_place() {
@@ -399,25 +401,22 @@ async fn carry_out(
         return Ok(exit);
     }
     rebuild::print_next_steps(&remains, key.trust.keyset_floor, output);
-    output.note(&format!(
-        "Note: The keys that were on the lost server are still valid. If it may be in other hands, remove them: \
-         {admin_list} and {person_list} show them.",
-        admin_list = command!("nuthatch admin list"),
-        person_list = command!("nuthatch person list")
-    ));
+    output.note(&if remains.removed_admins.is_empty() {
+        format!(
+            "Note: This directory's admin key is the old one. If a copy of it may be in other hands, add another \
+             admin, and remove it with {}.",
+            command!("nuthatch admin remove")
+        )
+    } else {
+        format!(
+            "Note: The lost server's keys no longer work. If it may be in other hands, also run {}.",
+            command!("nuthatch domain rotate")
+        )
+    });
     if is_moved {
         output.note(&format!("Note: On each remaining machine, run {}.", command!("nuthatch reconnect {}", address)));
     }
     Ok(exit)
-}
-
-/// Turns weekly pruning on, if the plan has found that safe.
-async fn resume_pruning(session: &OperatorSession, state: &SetupState, output: CommandOutput) -> Result<(), CliError> {
-    if !state.rebuild.as_ref().is_some_and(|rebuild| rebuild.may_prune) {
-        return Ok(());
-    }
-    let storage = cluster::own_storage(state, storages(session).await?)?;
-    cluster::enable_pruning(session, &storage, false, output).await
 }
 
 /// Has the leader read the whole primary, so that the cluster learns of the damage that the rebuild has met. That may

@@ -100,7 +100,13 @@ impl ServerRebuildPlan {
             None => Box::pin(plan.initial_state(args, home, repository, output)).await?,
         };
         if let Some(rebuild) = &mut state.rebuild {
-            rebuild.may_prune = !rebuild.is_in_place && plan.remains.is_safe_to_prune();
+            if rebuild.is_in_place {
+                plan.remains.prune_schedules.clear();
+            }
+            if !args.rebuild.keep_admin.is_empty() {
+                rebuild.kept_admins.clone_from(&args.rebuild.keep_admin);
+            }
+            plan.remains.removed_admins = super::lost_keys::admins_to_remove(env, &plan.remains, &rebuild.kept_admins)?;
         }
         if state.rebuild.as_ref().is_some_and(|rebuild| rebuild.has_new_primary) {
             plan.objects_to_copy = Some(plan.source.store.list("").await?);
@@ -318,9 +324,7 @@ impl ServerRebuildPlan {
         } else {
             format!("serve at the new address {address}, which each remaining machine must be told")
         });
-        if state.rebuild.as_ref().is_some_and(|rebuild| rebuild.may_prune) {
-            would.push("turn weekly pruning on, if the storage can undo a deletion".into());
-        }
+        would.extend(super::lost_keys::preview_line(&self.remains));
         would
     }
 }
