@@ -57,7 +57,7 @@ pub fn path_rules(
             patterns: values.exclude,
             one_file_system: values.one_file_system,
             excludes_caches: values.exclude_caches,
-            marker_files: values.exclude_if_present.into_iter().map(OsString::from).collect(),
+            marker_files: values.exclude_if_present.into_iter().map(OsString::from).flat_map(repo::all_forms).collect(),
             no_ignore_files: !values.ignore_files,
             ignore_file_names: values.ignore_file_names.into_iter().map(OsString::from).collect(),
             largest_file: values.largest_file,

@@ -135,7 +135,7 @@ pub use restore::{
 };
 pub use rewrite::{OtherName, OtherNameSearch, ReplacementSnapshot, SnapshotRemoval, SnapshotRewriter};
 pub use sizes::{DirectorySize, DirectorySizer, LargestItems};
-pub use spelling::{on_disk_spelling, starts_with_ignoring_case};
+pub use spelling::{all_forms, on_disk_spelling, starts_with_ignoring_case};
 pub use tokio_util::sync::CancellationToken;
 pub use verify::{DamageImpact, ReadData, ReportedDamage, VerifyReport, VerifyRun, verify};
 pub use view::{

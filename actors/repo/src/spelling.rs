@@ -45,6 +45,12 @@ pub fn other_forms(name: &Blob) -> impl Iterator<Item = Blob> {
     forms.map(|form| Blob(form.into())).filter(move |form| form != name)
 }
 
+/// A typed file name in each of its Unicode forms.
+pub fn all_forms(name: OsString) -> Vec<OsString> {
+    let others: Vec<OsString> = other_forms(&paths::to_blob(&name)).map(|form| paths::to_os_string(&form)).collect();
+    [vec![name], others].concat()
+}
+
 /// Whether `path` starts with `prefix` in either Unicode normalization form, and optionally in any case.
 pub fn starts_with(path: &Path, prefix: &Path, ignores_case: bool) -> bool {
     if ignores_case {

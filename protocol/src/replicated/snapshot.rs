@@ -58,6 +58,15 @@ impl SnapshotRecord {
     const ALARM: u32 = 112;
     /// The extension, empty, that a listed snapshot has unless it still has to be examined for a loss.
     pub const EXAMINED: u32 = 114;
+    /// The extension that holds the time at which a copy has returned it after a rebuild.
+    pub const RELISTED: u32 = 116;
+    /// The extension, empty, that a listed snapshot has if a copy has returned newer backups that cannot be listed.
+    pub const BEFORE_RETURNED: u32 = 118;
+
+    /// The time at which it reached the primary, if that was long after its commit.
+    pub fn relisted_at(&self) -> Option<UnixMillis> {
+        self.more.read("snapshot", Self::RELISTED).ok().flatten()
+    }
 
     /// The sequence number of the snapshot that an admin has declared this one to replace.
     pub fn replaces(&self) -> Option<u64> {

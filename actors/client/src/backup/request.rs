@@ -194,15 +194,23 @@ impl Client {
                 return Ok(self.publish_progress(lock, progress.clone()));
             }
             LockContention::TakeOver => {
-                // This lease only supersedes the other backup, which stops when it notices. It is not used for writing,
-                // because a pending request of the other backup may supersede it in turn.
-                let retry_policy = &request.retry_policy;
-                let configuration =
-                    self.configure_with_retries(retry_policy.contact_timeout(), progress, cancel).await?;
+                // This lease only supersedes the other backup, which stops when it notices. It is not used for writing.
+                // The other backup may not have asked for its own lease yet, so the request is repeated.
+                let RetryPolicy { lock_holder: me, timeout, .. } = &request.retry_policy;
+                let contact_timeout = request.retry_policy.contact_timeout();
+                let configuration = self.configure_with_retries(contact_timeout, progress, cancel).await?;
                 let series = self.derived_series(&configuration, request)?;
                 let grant = self.lease_request(&configuration, series, None);
-                self.retry_until_timeout(retry_policy.timeout, progress, cancel, || self.link.call(grant.clone()))
-                    .await?;
+                let mut patience = lock::TAKE_OVER_PATIENCE;
+                loop {
+                    self.retry_until_timeout(*timeout, progress, cancel, || self.link.call(grant.clone())).await?;
+                    tokio::select! {
+                        lock = lock::wait_and_take(&self.env, me, progress, cancel) => {
+                            return Ok(self.publish_progress(lock?, progress.clone()));
+                        }
+                        () = self.env.clock.sleep(patience) => patience *= 2,
+                    }
+                }
             }
         }
         let lock = lock::wait_and_take(&self.env, &request.retry_policy.lock_holder, progress, cancel).await?;

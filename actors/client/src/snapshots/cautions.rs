@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control::snapshots::{SnapshotCaution, SnapshotFilter, UnreadableReason};
+use control::snapshots::{Moment, SnapshotCaution, SnapshotFilter, UnreadableReason};
 use protocol::{path::Path, replicated::SnapshotRecord};
 
 use super::{SelectionScope, losses};
@@ -65,6 +65,11 @@ pub(super) fn of_unlisted(
         if is_newer && !is_of_clone {
             *counts.entry(unlisted.obstacle).or_default() += 1;
         }
+    }
+    let is_before_returned =
+        selected.is_some_and(|selected| selected.more.get(SnapshotRecord::BEFORE_RETURNED).is_some());
+    if is_before_returned && filter.moment() == Moment::Now {
+        counts.insert(UnreadableReason::Returned, 1);
     }
     counts.into_iter().map(|(obstacle, count)| SnapshotCaution::NewerUnreadable { count, obstacle }).collect()
 }

@@ -59,6 +59,7 @@ impl CopyContents {
 
     /// Whether the copy alone can restore an unpurged snapshot, given the corrected time of its commit.
     pub fn restorability(&self, snapshot: &SnapshotRecord, committed_at: UnixMillis) -> Restorability {
+        let committed_at = snapshot.relisted_at().unwrap_or(committed_at);
         let sequence = snapshot.commit.sequence;
         let has_snapshot =
             |range: &SnapshotRange| range.client == snapshot.client && (range.first..=range.last).contains(&sequence);

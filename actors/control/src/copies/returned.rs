@@ -6,13 +6,19 @@ use protocol::{replicated::ReturnedBackups, time::UnixMillis};
 pub const CAUSE: &str = "The cluster was probably rebuilt from an older copy.";
 /// The step that saves their files.
 pub const ADVICE: &str = "Restore what you need with `nuthatch restore ID DEST --kit-file FILE --from-storage LOCATION` \
-    before the next prune, which may delete their data. LOCATION is the copy's mount point or address.";
+    before you let a prune give them up. LOCATION is the copy's mount point or address.";
 
 /// Whether some of these backups may be of a machine, which has made no snapshot since they have returned.
 pub fn may_be_newest_of(backups: &ReturnedBackups, machine: &str, newest_snapshot: Option<UnixMillis>) -> bool {
     let has_unnamed = backups.count > backups.newest.len() as u64;
     let is_named = backups.newest.iter().any(|(name, _)| name == machine);
     (is_named || has_unnamed) && newest_snapshot < Some(backups.at)
+}
+
+/// Whether `latest` warns of these backups when it finds an older snapshot of a machine. The ledger does not learn when
+/// their files have been fetched, so that ends after a month.
+pub fn is_warned_of(backups: &ReturnedBackups, machine: &str, now: UnixMillis) -> bool {
+    may_be_newest_of(backups, machine, None) && now < backups.at.plus_secs(30 * 86_400)
 }
 
 /// One sentence that names the backups.

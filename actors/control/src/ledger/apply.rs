@@ -153,7 +153,7 @@ impl Ledger {
                 self.claim_location(log_position, repository, *slot).map(Applied::Claimed)
             }
             Command::Copy { repository, slot, claim, step } => {
-                self.apply_copy_step((repository, *slot), claim, step).map(|()| Applied::Noted)
+                self.apply_copy_step((repository, *slot), claim, step, log_position).map(|()| Applied::Noted)
             }
             Command::OrderPrune { statement } => self.order_prune(log_position, statement).map(|()| Applied::Noted),
             Command::BeginPrune { repository, domain } => {

@@ -66,12 +66,19 @@ impl SnapshotFilter {
     /// Whether the snapshot meets the conditions on its tags and sources.
     pub fn accepts_manifest(&self, manifest: &Manifest) -> bool {
         let has_tag = |wanted: &str| manifest.tags.iter().any(|tag| tag == wanted);
-        let has_source =
-            |wanted: &Path| manifest.paths.iter().any(|path| Path::new(OsStr::from_bytes(&path.0)) == wanted);
+        let has_source = |wanted: &Path| {
+            manifest.paths.iter().any(|path| is_same_path(Path::new(OsStr::from_bytes(&path.0)), wanted))
+        };
         let matches_tags =
             self.tags.is_empty() || self.tags.iter().any(|list| has_tag(list) || list.split(',').all(has_tag));
         matches_tags && self.sources.iter().all(|source| has_source(source))
     }
+}
+
+/// Whether two paths differ at most in the Unicode form of their accents.
+fn is_same_path(one: &Path, other: &Path) -> bool {
+    use unicode_normalization::UnicodeNormalization as _;
+    one == other || one.to_str().zip(other.to_str()).is_some_and(|(one, other)| one.nfd().eq(other.nfd()))
 }
 
 /// Sorts snapshots from the order of their commits into the order in which they were taken.

@@ -4,6 +4,7 @@ use protocol::{ids::ClientId, replicated::SnapshotRecord};
 
 use crate::{
     Ledger, RecordSet,
+    copies::returned,
     retention::{Alarm, ClientHolds, HoldReleases, KeepReason},
 };
 
@@ -13,13 +14,20 @@ pub struct HoldFlags {
     client: ClientId,
     holds: ClientHolds,
     released: HoldReleases,
+    /// The present incarnation, if a copy has lately returned backups of an earlier one that cannot be listed.
+    returned_before: Option<u32>,
 }
 
 impl HoldFlags {
     /// Derives the holds from the ledger alone.
     pub fn of(records: &RecordSet, ledger: &Ledger, client: &ClientId) -> Self {
         let holds = ClientHolds::by_policy((records, ledger), client);
-        Self { client: *client, holds, released: records.released_holds(client) }
+        let name = ledger.enrollment(client).map(|enrollment| records.client_name(enrollment));
+        let has_returned = name.is_some_and(|name| {
+            ledger.returned_backups().any(|backups| returned::is_warned_of(backups, name, ledger.cluster_time()))
+        });
+        let returned_before = has_returned.then(|| ledger.incarnation());
+        Self { client: *client, holds, released: records.released_holds(client), returned_before }
     }
 
     /// Gives a listed snapshot the marks of the record by which it is `judged`. That of a replacement is its original's.
@@ -32,6 +40,7 @@ impl HoldFlags {
             (SnapshotRecord::HELD_FOR_GAP, reason.is_some_and(|reason| reason.is_for_gap())),
             (SnapshotRecord::HELD_BY_ALARM, is_own && self.holds.alarm_reasons(judged).any(KeepReason::is_hold)),
             (SnapshotRecord::LOSS_CONFIRMED, is_own && is_confirmed),
+            (SnapshotRecord::BEFORE_RETURNED, is_own && Some(listed.commit.lease.incarnation) < self.returned_before),
             (SnapshotRecord::EXAMINED, !self.holds.awaiting_measurement.contains(&judged.id)),
         ];
         for (extension, _) in flags.into_iter().filter(|(_, is_set)| *is_set) {

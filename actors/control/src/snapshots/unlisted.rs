@@ -19,6 +19,8 @@ pub enum UnreadableReason {
     NotReplicated,
     /// It is in another storage, to which the machine has moved.
     Moved,
+    /// A copy has returned it after a rebuild, when the machine had already backed up again.
+    Returned,
 }
 
 impl UnreadableReason {

@@ -100,6 +100,7 @@ pub async fn read(
         public_address: None,
         prune_schedules: records.storages().filter_map(schedule_of).collect(),
         removed_admins: Vec::new(),
+        may_lack_backups: false,
         repository: RepositoryId([0; RepositoryId::LEN]),
         relocated_storage: None,
         location_states,

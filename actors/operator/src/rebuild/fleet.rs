@@ -3,7 +3,8 @@
 use control::policy::Policies;
 use protocol::{
     failure::Failure,
-    replicated::{Custody, Enrollment, ledger::Item},
+    ids::RepositoryId,
+    replicated::{Custody, Enrollment, PruneOptions, ledger::Item},
 };
 
 use super::RecoveredCluster;
@@ -35,13 +36,24 @@ impl RecoveredCluster {
         policies_in_index(&self.records.policy_index()?.cloned().unwrap_or_default(), &self.records)
     }
 
+    /// The weekly pruning that was on. The consent to delete at once does not pass to another primary.
+    pub fn pruning_to_resume(&self) -> Vec<(RepositoryId, PruneOptions)> {
+        let has_moved = self.promoted_storage.is_some() || self.moved_storage.is_some();
+        let resumed = |(repository, options): (&RepositoryId, &PruneOptions)| {
+            let irreversible = options.irreversible && !(has_moved && *repository == self.repository);
+            (*repository, PruneOptions { irreversible, ..*options })
+        };
+        self.prune_schedules.iter().map(resumed).collect()
+    }
+
     /// Whether weekly pruning may resume without a person's check: the rebuilt ledger knows every snapshot that any
     /// location is known to have.
     pub fn is_safe_to_prune(&self) -> bool {
         let knows_all_commits = self.damaged_commits.is_empty()
             && self.unknown_clients.is_empty()
             && self.rekeyed_clients.is_empty()
-            && !self.was_rolled_back;
+            && !self.was_rolled_back
+            && !self.may_lack_backups;
         let has_newer_copy = self.other_locations.iter().any(|other| !other.was_primary && other.newer_snapshots > 0);
         knows_all_commits && !has_newer_copy
     }
@@ -95,6 +107,7 @@ mod tests {
             public_address: None,
             prune_schedules: Default::default(),
             removed_admins: Vec::new(),
+            may_lack_backups: false,
             repository: REPOSITORY,
             relocated_storage: None,
             location_states: Default::default(),

@@ -104,6 +104,8 @@ pub struct RecoveredCluster {
     pub public_address: Option<TunnelUrl>,
     /// The options of each storage's weekly pruning, if it was on.
     pub prune_schedules: BTreeMap<RepositoryId, PruneOptions>,
+    /// Whether the caller knows a reason why a snapshot or a pin may be missing.
+    pub may_lack_backups: bool,
     /// The admins that the new keyset leaves out. Their records are signed again, and the keys of pages are withdrawn.
     pub removed_admins: Vec<Admin>,
     /// The repository of the storage that was read.

@@ -143,7 +143,8 @@ impl LocationTask {
         let ledger = self.context.log.ledger().read();
         let lacks_data = |snapshot: &SnapshotRecord| {
             // A snapshot from after the start of the round is not expected in the copy yet.
-            let is_absent = ledger.corrected_time(snapshot.at) < began && !is_listed(commit_key(snapshot));
+            let is_absent = ledger.corrected_time(snapshot.relisted_at().unwrap_or(snapshot.at)) < began
+                && !is_listed(commit_key(snapshot));
             is_absent || incomplete.contains(&snapshot.id)
         };
         Ok(record_damage(&ledger, &self.repository(), objects, lacks_data))

@@ -380,8 +380,9 @@ impl LocationTask {
         }
         Box::pin(self.send_old_commits(direction, start, &clients, |_| is_loss, returned)).await?;
         let commits = std::mem::take(&mut returned.unlisted_commits);
-        Box::pin(self.list_returned(&commits)).await?;
-        Box::pin(self.record_returned(commits)).await
+        // Whatever could not be listed must be reported.
+        let listed = Box::pin(self.list_returned(&commits)).await;
+        Box::pin(self.record_returned(commits)).await.and(listed)
     }
 
     /// The last complete round between this copy and the current primary.

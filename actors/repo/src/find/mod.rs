@@ -29,6 +29,8 @@ use crate::{
 const NODES_REMEMBERED_MAX: usize = 2_000_000;
 /// The number of unreadable directories that one search reports. One lost pack can affect thousands.
 const UNREADABLE_REPORTED_MAX: usize = 100;
+/// The spellings of one path whose versions are listed.
+const SPELLINGS_MAX: usize = 16;
 /// The nodes in one batch, and their plaintext. A batch takes a fraction of a second, so matches are reported early.
 const BATCH_NODES_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 8 << 20;
@@ -123,7 +125,8 @@ impl SnapshotSearch {
                 Err(RepoError::invalid("give the path of a file or directory below /"))
             }
             start_path => {
-                let paths_max = 1;
+                // Accented names have two forms.
+                let paths_max = if path.as_os_str().as_encoded_bytes().is_ascii() { 1 } else { SPELLINGS_MAX };
                 Ok(Self::new(None, start_path, paths_max))
             }
         }

@@ -125,9 +125,12 @@ impl NameQuery {
     /// Drops the entries that lead away from the start path. The exact spelling is preferred.
     fn keep_on_start_path(&self, depth: usize, mut entries: Vec<Entry>) -> Vec<Entry> {
         if let Some(name) = self.start_path.get(depth) {
+            let other_forms: Vec<Blob> = spelling::other_forms(name).collect();
             let any_case = self.ignores_case() && entries.iter().all(|entry| entry.name != *name);
             entries.retain(|entry| {
-                entry.name == *name || (any_case && spelling::eq_ignoring_case(&entry.name.0, &name.0))
+                entry.name == *name
+                    || other_forms.contains(&entry.name)
+                    || (any_case && spelling::eq_ignoring_case(&entry.name.0, &name.0))
             });
         }
         entries
@@ -137,7 +140,7 @@ impl NameQuery {
     pub fn branches_to_search(&self, directory: &[u8], depth: usize, branches: &[Branch]) -> Vec<PendingSearchNode> {
         let needed = match self.start_path.get(depth) {
             // Branches are sorted by exact name, so another spelling may be in any of them.
-            Some(name) if !self.ignores_case() => {
+            Some(name) if !self.ignores_case() && name.0.is_ascii() => {
                 let end = branches.partition_point(|branch| branch.first <= *name);
                 &branches[end.saturating_sub(1)..end]
             }

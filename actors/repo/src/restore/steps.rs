@@ -124,6 +124,8 @@ pub struct RestoreBatch {
     pub parts: Vec<PlannedPart>,
     /// Hard links and directory attributes, applied after the parts are written.
     pub follow_ups: Vec<FollowUpStep>,
+    /// The entries that a lock keeps from being replaced, which matters only if the comparison finds a difference.
+    pub locked_paths: Vec<PathBuf>,
     /// The batch's totals so far.
     pub outcome: RestoreOutcome,
 }

@@ -198,32 +198,26 @@ pub fn keeps_attributes(
     overwrite.keeps_entry(existing, wanted) && !(rights.is_root && has_unfinished_marker(directory, path))
 }
 
-/// Warns if a directory that was private in the snapshot keeps permissions that let others in. Files often rely on their
-/// directory for that protection.
-pub fn warn_if_exposed(directory: &dyn Directory, existing: &Metadata, wanted: &Attributes, path: &Path) {
+/// Whether a directory that was private in the snapshot lets others in. Files often rely on their directory for that
+/// protection.
+pub fn is_exposed(directory: &dyn Directory, existing: &Metadata, wanted: &Attributes) -> bool {
     const OTHERS_ENTER: u32 = 0o001;
     const GROUP_ENTERS: u32 = 0o010;
-    if wanted.mode & OTHERS_ENTER != 0 {
-        return;
-    }
-    if existing.mode & !wanted.mode & (GROUP_ENTERS | OTHERS_ENTER) != 0 {
-        tracing::warn!(
-            "{} keeps its permissions, {:o}, but had {:o} in the snapshot: other users may be able to read the restored files",
-            path.display(),
-            existing.mode & 0o7777,
-            wanted.mode & 0o7777
-        );
-        return;
-    }
-
     // The group bits may apply to a different group, or be the mask of a different ACL.
     let wanted_group = wanted.owner.map(|(_, gid)| gid).or(wanted.group);
     let has_other_group = wanted_group.is_some_and(|gid| gid != existing.gid);
     let has_other_acl =
         || directory.visible_xattrs().is_ok_and(|xattrs| access_list(&xattrs) != access_list(&wanted.xattrs));
-    if existing.mode & GROUP_ENTERS != 0 && (has_other_group || has_other_acl()) {
+    let has_wider_mode = existing.mode & !wanted.mode & (GROUP_ENTERS | OTHERS_ENTER) != 0;
+    wanted.mode & OTHERS_ENTER == 0
+        && (has_wider_mode || existing.mode & GROUP_ENTERS != 0 && (has_other_group || has_other_acl()))
+}
+
+/// Warns of such a directory, where the restore does not make its entries private instead.
+pub fn warn_if_exposed(directory: &dyn Directory, existing: &Metadata, wanted: &Attributes, path: &Path) {
+    if is_exposed(directory, existing, wanted) {
         tracing::warn!(
-            "{} keeps another group or ACL than it had in the snapshot: other users may be able to read the restored files",
+            "{} is more open than it was in the snapshot: other users may be able to read the restored files",
             path.display()
         );
     }

@@ -33,6 +33,7 @@ pub(super) struct LocatedPaths {
 }
 
 /// A path that is being followed.
+#[derive(Clone)]
 struct PathCursor {
     typed: PathBuf,
     remaining_names: std::vec::IntoIter<Blob>,
@@ -65,6 +66,17 @@ pub(super) async fn locate_paths(
         }
         let EntryContent::Directory { content } = &entry.what else { continue };
 
+        // An accented name is followed in all its Unicode forms.
+        let accented: Vec<_> = by_name
+            .iter()
+            .filter(|(name, _)| !name.0.is_ascii())
+            .map(|(name, cursors)| (name.clone(), cursors.clone()))
+            .collect();
+        for (name, cursors) in accented {
+            for form in crate::spelling::other_forms(&name) {
+                by_name.entry(form).or_default().extend(cursors.iter().cloned());
+            }
+        }
         let names: Vec<Blob> = by_name.keys().cloned().collect();
         let mut children = entries_named(trees, content, &names).await?;
         // A Windows path may be typed in another case. An exact match takes precedence.

@@ -26,7 +26,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::Hash,
     job::JobName,
-    record::{Layer, Selector, Target, Value as Given},
+    record::{Layer, Selector, Setting, Target, Value as Given},
     wire::{self, ClientStatus},
 };
 use repo::BackupRules;
@@ -240,8 +240,12 @@ impl<'a> PendingAmendment<'a> {
         let fleet = self.fleet_facts(&current, &expected).await;
         // Snapshots are counted first, because they begin to expire as soon as the change is saved.
         let predicted = self.consequences(ChangePreview::new(&current, &expected, fleet.as_ref())).await;
-        if let Some(expiring) = &predicted.expiring {
-            self.consent.require(expiring)?;
+        match &predicted.expiring {
+            Some(expiring) => self.consent.require(expiring)?,
+            None if retention_settings(&current) != retention_settings(&expected) => {
+                self.consent.require(&ExpiryForecast::unknown())?;
+            }
+            None => {}
         }
 
         #[allow(clippy::disallowed_methods, reason = "this call has the fleet, and its preview is shown")]
@@ -287,6 +291,12 @@ impl<'a> PendingAmendment<'a> {
         print_warnings(&consequences.preview.warnings, output);
         Ok(differs)
     }
+}
+
+/// The settings on which the machines' retention depends.
+fn retention_settings(policies: &Policies) -> Vec<(&Selector, &String, &Setting)> {
+    let all = policies.iter().flat_map(|(who, layer)| layer.settings.iter().map(move |(key, value)| (who, key, value)));
+    all.filter(|(_, key, _)| control::retention::depends_on(key) || *key == "tags").collect()
 }
 
 /// The policies that a revision leads to.

@@ -27,7 +27,7 @@ const REVIEWS_MAX: usize = 60;
 #[derive(Default)]
 pub struct ExpiryForecast {
     expiring: u64,
-    /// The further snapshots that expire once they are measured, unless they are then held.
+    /// The further snapshots that expire after a measurement, a pause or an alarm, unless they are then held.
     unmeasured: u64,
     /// The clients that were evaluated.
     pub clients_checked: u64,
@@ -65,7 +65,7 @@ impl ExpiryForecast {
             let counted_before = totals.expiring;
             for snapshot in review.snapshots.items.iter().filter(|snapshot| !due_anyway.contains(&snapshot.record.id)) {
                 totals.expiring += u64::from(RetentionState::of(snapshot) == RetentionState::Expire);
-                totals.unmeasured += u64::from(KeepReason::Unmeasured.keeps(snapshot));
+                totals.unmeasured += u64::from(is_only_postponed(snapshot));
             }
             let is_notable = totals.expiring > counted_before || review.hold.is_some();
             if is_notable && totals.reviews.len() < REVIEWS_MAX {
@@ -73,6 +73,11 @@ impl ExpiryForecast {
             }
         }
         Some(totals)
+    }
+
+    /// The forecast for a change that concerns retention, if the machines are unknown.
+    pub(super) fn unknown() -> Self {
+        Self { clients_unchecked: 1, ..Self::default() }
     }
 
     /// The most snapshots of the evaluated clients that can expire.
@@ -115,7 +120,15 @@ impl ExpiryForecast {
 }
 
 fn may_expire(snapshot: &ReviewedSnapshot) -> bool {
-    RetentionState::of(snapshot) == RetentionState::Expire || KeepReason::Unmeasured.keeps(snapshot)
+    RetentionState::of(snapshot) == RetentionState::Expire || is_only_postponed(snapshot)
+}
+
+/// Whether no rule keeps a snapshot, so that it expires after a measurement, a pause or an alarm.
+fn is_only_postponed(snapshot: &ReviewedSnapshot) -> bool {
+    use KeepReason::{AfterAlarm, Alarm, AtRisk, BeforeExclusion, Lockout, Paused, Unmeasured};
+    let postponing = [Unmeasured, Paused, Alarm, Lockout, AfterAlarm, AtRisk, BeforeExclusion];
+    let count = postponing.into_iter().filter(|reason| reason.keeps(snapshot)).count();
+    count > 0 && snapshot.keep.as_ref().is_some_and(|reasons| reasons.len() == count)
 }
 
 /// The expiries that an admin accepts from a change.

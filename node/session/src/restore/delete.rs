@@ -75,8 +75,7 @@ impl RestoreDeletion {
             let cancel = CancellationToken::new();
             let run = request.clone().into_run(reader, cancel.clone()).await?;
             let planning = Box::pin(repo::plan_deletion(context.clone(), run, mount_points_below(&request.target)?));
-            let label =
-                ProgressLabel { verb: "looking for files to delete", transfer_verb: "fetched", bytes_total: None };
+            let label = ProgressLabel { verb: "looking for extra files", transfer_verb: "fetched", bytes_total: None };
             let progress = RunProgress::default();
             let planned = run_cancellable(output, context.clock.clone(), label, &progress, &cancel, planning).await?;
             let plan = planned.map_err(stopped_error("restore", "Nothing was changed."))?;
@@ -134,9 +133,8 @@ impl RestoreDeletion {
             return Ok(());
         }
         report_file_errors(&outcome.problems, "could not be restored", output);
-        Err(CliError::invalid("the rollback could not finish, so nothing was changed").hint(
-            "Clear the listed paths, or leave them out with --exclude. The preview shows what is spared in them.",
-        ))
+        Err(CliError::invalid("the rollback could not finish, so nothing was changed")
+            .hint("Unlock the listed paths or move them aside, and run the command again."))
     }
 
     /// The number of items that `--delete` would remove after these restores, or 0 if it cannot be used with them.

@@ -227,6 +227,9 @@ pub(super) fn obstacle_text(count: u64, obstacle: &UnreadableReason) -> String {
         UnreadableReason::Damaged => format!("at least {newer} cannot be read from this location"),
         UnreadableReason::NotInCopy(name) => format!("the copy {name:?} lacks {newer}"),
         UnreadableReason::Moved => "the machine has moved to another storage, which has its newer snapshots".into(),
+        UnreadableReason::Returned => {
+            "a disk has returned newer backups from before the rebuild, which cannot be listed".into()
+        }
         UnreadableReason::NotReplicated => {
             format!("the orchestrator that answered lacks at least {newer} of this machine")
         }
@@ -243,6 +246,7 @@ pub(super) fn way_around(obstacle: &UnreadableReason) -> &'static str {
         UnreadableReason::Damaged => "If the storage has a copy, or this is one, read the other location",
         UnreadableReason::NotInCopy(_) => "If the primary still works, leave out --from-copy",
         UnreadableReason::Moved => "Read the new storage, or leave out --from-storage if the orchestrators run",
+        UnreadableReason::Returned => "Read that disk with --from-storage",
         UnreadableReason::NotReplicated => "Try again when the quorum is back, or read the storage with --from-storage",
     }
 }

@@ -78,7 +78,7 @@ async fn list_versions(
     session.list(Some(path)).await?;
     let results = snapshots::versions(&session.catalog, path, &CancellationToken::new()).await?;
     report::require_snapshots(&results, session.catalog.filter())?;
-    let versions = results.paths.first().map_or(&[][..], |matched| &matched.versions[..]);
+    let versions = &Vec::from_iter(results.paths.iter().flat_map(|matched| matched.versions.iter().cloned()));
     let Some((_, example)) = report::example_version(&results, session) else {
         report::note_unreadable(&results, output);
         return Err(not_found_error(&results, path));

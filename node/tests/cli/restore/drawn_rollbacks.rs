@@ -172,7 +172,7 @@ fn a_drawn_rollback_finishes_as_previewed_or_does_not_begin() {
         // A lock that the snapshot lacks stays, and may protect its entry, until somebody follows the advice.
         let is_new_lock = |path: &Path, seen: &Seen| {
             !seen.locks.is_empty()
-                && expected.get(path).is_none_or(|old| old.locks.is_empty() || old.mode >> 12 != seen.mode >> 12)
+                && expected.get(path).is_none_or(|old| old.locks != seen.locks || old.mode >> 12 != seen.mode >> 12)
         };
         let new_locks: Vec<&PathBuf> =
             before.iter().filter(|(path, seen)| is_new_lock(path, seen)).map(|(path, _)| path).collect();

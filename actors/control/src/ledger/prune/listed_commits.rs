@@ -11,7 +11,7 @@ use std::{
 use protocol::{
     ids::{ClientId, DomainId, LeaseId, RepositoryId},
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{Floor, ForgottenBy, SnapshotRecord},
+    replicated::{Floor, ForgottenBy, ReturnedBackups, SnapshotRecord},
 };
 
 use crate::ledger::{Ledger, snapshots::lease::SnapshotChain};
@@ -85,6 +85,11 @@ impl Ledger {
     /// then counts as purged only if a prune record names it.
     pub fn has_returned_backups(&self, repository: &RepositoryId) -> bool {
         self.locations.iter().any(|((owner, _), state)| owner == repository && state.returned_backups.is_some())
+    }
+
+    /// The last such backups of each copy.
+    pub fn returned_backups(&self) -> impl Iterator<Item = &ReturnedBackups> {
+        self.locations.values().filter_map(|state| state.returned_backups.as_ref())
     }
 
     /// The commits of a repository whose records have been dropped so far.

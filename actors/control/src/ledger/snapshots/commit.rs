@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use protocol::{
     failure::{Code, Failure},
     format::commit::CommitFacts,
-    ids::{ClientId, SnapshotId},
+    ids::{ClientId, LeaseId, SnapshotId},
     limits,
     replicated::SnapshotRecord,
     time::UnixMillis,
@@ -82,7 +82,11 @@ impl Ledger {
 
     /// Lists a backup of the lost cluster that a copy has returned after a rebuild. It must follow its client's newest
     /// snapshot, because each later commit has signed its place in the chain.
-    pub(in crate::ledger) fn list_returned_snapshot(&mut self, returned: &SnapshotRecord) -> Result<(), Failure> {
+    pub(in crate::ledger) fn list_returned_snapshot(
+        &mut self,
+        returned: &SnapshotRecord,
+        position: LeaseId,
+    ) -> Result<(), Failure> {
         let SnapshotRecord { client, repository, commit, .. } = returned;
         let is_of_lost_cluster = commit.lease.incarnation < self.incarnation()
             && commit.object.lease == commit.lease
@@ -108,9 +112,14 @@ impl Ledger {
         let chain = state.chains.entry(*repository).or_default();
         let mut adopted: Vec<_> = chain.closed_leases.extract_if(.., |lease| *lease <= commit.lease).collect();
         adopted.retain(|lease| *lease != commit.lease);
-        let listed = SnapshotRecord { at, epoch: 0, adopted, more: Default::default(), ..returned.clone() };
+        let mut listed = SnapshotRecord { at, epoch: 0, adopted, more: Default::default(), ..returned.clone() };
+        listed.more.set(SnapshotRecord::RELISTED, &now);
         chain.snapshots.insert(commit.sequence, listed.with_imported(returned.original_time()));
-        self.dedup_states.entry((*repository, domain)).or_default().queue_segments(client, &commit.segments);
+        let dedup = self.dedup_states.entry((*repository, domain)).or_default();
+        dedup.queue_segments(client, &commit.segments);
+        // It may need packs that the lost cluster has repacked, or that an unlisted backup has uploaded.
+        dedup.pruning.core.has_ever_run = true;
+        dedup.pruning.core.reindex_request = Some(position);
         Ok(())
     }
 

@@ -173,6 +173,7 @@ impl Ledger {
         (repository, slot): (&RepositoryId, Slot),
         claim: &LeaseId,
         step: &CopyStep,
+        position: LogPosition,
     ) -> Result<(), Failure> {
         let now = self.cluster_time();
         let state = self.locations.get_mut(&(*repository, slot)).filter(|state| state.claim == Some(*claim));
@@ -203,7 +204,7 @@ impl Ledger {
             CopyStep::Checked { damage, examined } => record_check(state, CopyDamage::clone(damage), examined),
             CopyStep::Returned(backups) => record_returned_backups(state, backups, now),
             CopyStep::Relisted(snapshot) if snapshot.repository == *repository => {
-                self.list_returned_snapshot(snapshot)?
+                self.list_returned_snapshot(snapshot, self.lease_id_at(position)?)?
             }
             CopyStep::Relisted(_) => return Err(Failure::invalid("that snapshot is in another storage")),
         }
@@ -223,7 +224,7 @@ impl Ledger {
     /// The corrected time of the newest commit in a repository.
     pub fn last_commit_at(&self, repository: &RepositoryId) -> Option<UnixMillis> {
         let newest = self.clients.values().filter_map(|client| client.chains.get(repository)?.newest());
-        newest.map(|snapshot| snapshot.at).max().map(|at| self.corrected_time(at))
+        newest.map(|snapshot| snapshot.relisted_at().unwrap_or(snapshot.at)).max().map(|at| self.corrected_time(at))
     }
 
     /// The latest of the times at which each client committed its first complete snapshot in a repository. The time is

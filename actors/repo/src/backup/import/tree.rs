@@ -96,7 +96,11 @@ impl ImportTree {
         let mut problems = Vec::new();
         metadata.mode &= 0o7777;
         if !normalize_xattrs(&mut metadata.xattrs) {
-            problems.push((path.clone(), "its extended attributes are too large or invalid, and were left out".into()));
+            // An ACL may have been among them.
+            metadata.mode &= !0o077;
+            let reason =
+                "its extended attributes are too large or invalid, and were left out, so only its owner has access";
+            problems.push((path.clone(), reason.into()));
         }
 
         let name = names.pop();
@@ -219,9 +223,10 @@ impl ImportTree {
         let mut inodes_by_path = BTreeMap::new();
         let mut unmatched = Vec::new();
         for (name, &inode) in self.children(self.root)? {
-            match self.unique_path_in_sources(name, inode, sources) {
-                Some(path) => _ = inodes_by_path.insert(path.to_vec(), inode),
-                None => unmatched.push((name, inode)),
+            match Vec::from_iter(self.paths_in_sources(name, inode, sources))[..] {
+                [path] => _ = inodes_by_path.insert(path.to_vec(), inode),
+                [] => unmatched.push((name, inode)),
+                _ => return None,
             }
         }
         if !unmatched.is_empty() {
@@ -252,8 +257,8 @@ impl ImportTree {
         Some(inodes_by_path)
     }
 
-    /// The one source, or ancestor of sources, that ends with `name` and fits the content of `inode`.
-    fn unique_path_in_sources<'a>(&self, name: &Blob, inode: usize, sources: &'a [Vec<Blob>]) -> Option<&'a [Blob]> {
+    /// The sources, and ancestors of sources, that end with `name` and fit the content of `inode`.
+    fn paths_in_sources<'a>(&self, name: &Blob, inode: usize, sources: &'a [Vec<Blob>]) -> BTreeSet<&'a [Blob]> {
         let mut candidates: BTreeSet<&[Blob]> = BTreeSet::new();
         for source in sources {
             for (index, component) in source.iter().enumerate() {
@@ -266,7 +271,7 @@ impl ImportTree {
             let sources_below = sources.iter().filter_map(|source| source.strip_prefix(*path)).collect();
             self.is_within_sources(inode, sources_below)
         });
-        if candidates.len() == 1 { candidates.pop_first() } else { None }
+        candidates
     }
 
     /// Gives each implied directory, which had no entry of its own, the attributes that `local_metadata` finds at its

@@ -192,7 +192,19 @@ pub struct PlaintextChunk {
     pub file_offset: u64,
     /// Whether it is encrypted with the client's own secret.
     pub is_private: bool,
+    /// Whether it is private, but an earlier backup may have stored it under the domain's secret.
+    pub may_have_been_shared: bool,
     pub split_rule: SplitRule,
+}
+
+/// The accounts that can read a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileAudience {
+    Everyone,
+    /// Not all can, or that is unknown.
+    Restricted,
+    /// The same for a file that is older than the parent snapshot, which may have it under another name.
+    RestrictedAndOld,
 }
 
 /// The condition under which a chunk is stored as small chunks, unless the backup knows it as a whole.

@@ -121,6 +121,31 @@ impl BatchEncryption {
         Ok(ids)
     }
 
+    /// Whether a chunk is new, and may be stored under the domain's secret.
+    pub fn may_be_stored_shared(&self, chunk: &PendingChunk) -> bool {
+        chunk.encrypted.new_ciphertext.is_some() && self.batch.chunks[chunk.position].may_have_been_shared
+    }
+
+    /// The references that such chunks would have there, each with its index in `chunks`.
+    pub fn shared_references(&mut self) -> Result<Vec<(usize, ChunkRef)>, RepoError> {
+        let keys = self.tools.keys.clone();
+        let newest = keys.newest_data_secret();
+        let mut references = Vec::new();
+        for (index, chunk) in self.chunks.iter().enumerate() {
+            if !self.may_be_stored_shared(chunk) {
+                continue;
+            }
+            let plaintext = &self.batch.data[chunk.plaintext.clone()];
+            for secret in keys.secret_before(newest).into_iter().chain([newest]) {
+                let chunk_key = keys.chunk_key(secret)?;
+                let key = chunk_key.message_key(plaintext);
+                references
+                    .push((index, self.encryptor.encrypt_chunk((chunk_key, secret), key, plaintext, &mut Vec::new())));
+            }
+        }
+        Ok(references)
+    }
+
     /// Replaces the whole chunks at these sorted positions with small ones.
     pub fn split_chunks(&mut self, positions: &[usize]) -> Result<(), RepoError> {
         self.chunks.retain(|chunk| positions.binary_search(&chunk.position).is_err());

@@ -115,6 +115,9 @@ impl EncryptWorkerArguments {
         let encryption = BatchEncryption { tools: self.tools.clone(), encryptor, batch, ciphertext, chunks };
         let (mut encryption, ()) = self.run_step(encryption, BatchEncryption::encrypt_unknown_chunks).await?;
         self.deduplicate_by_index(&mut encryption).await?;
+        if encryption.chunks.iter().any(|chunk| encryption.may_be_stored_shared(chunk)) {
+            encryption = Box::pin(self.reuse_shared_chunks(encryption)).await?;
+        }
         encryption = self.split_new_chunks(encryption).await?;
         if encryption.chunks.iter().any(|chunk| chunk.state == ChunkState::Missing) {
             (encryption, ()) = self.run_step(encryption, BatchEncryption::encrypt_missing_chunks).await?;
@@ -181,6 +184,22 @@ impl EncryptWorkerArguments {
             }
         }
         Ok(())
+    }
+
+    /// Lets a moved private file keep the chunk that it has under the domain's secret. With a new one it would count as
+    /// lost, and a renamed folder would raise an alarm.
+    async fn reuse_shared_chunks(&self, encryption: BatchEncryption) -> Result<BatchEncryption, RepoError> {
+        let (mut encryption, references) = self.run_step(encryption, BatchEncryption::shared_references).await?;
+        let ids: Vec<_> = references.iter().map(|(_, reference)| reference.id).collect();
+        for ((index, reference), storing_lease) in references.into_iter().zip(self.index.find_reusable(&ids).await?) {
+            if storing_lease.is_some() {
+                let encrypted = &mut encryption.chunks[index].encrypted;
+                encrypted.reference = reference;
+                encrypted.new_ciphertext = None;
+                encrypted.looks_encrypted &= storing_lease > self.last_complete_lease;
+            }
+        }
+        Ok(encryption)
     }
 
     /// Splits the chunks that the index lacks, if their file is edited in place or is stored in small chunks already.

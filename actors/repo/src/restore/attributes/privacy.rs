@@ -3,7 +3,10 @@
 //! A home of mode 700 protects a folder of mode 755 inside it. Where no directory of the destination does the same, the
 //! target loses the permissions of its group and of all others. If it keeps its attributes, all restored entries do.
 
-use env::{Files, files::Metadata};
+use env::{
+    Files,
+    files::{Attributes, Kind, Metadata},
+};
 use protocol::{
     format::tree::{Entry, EntryAttributes, EntryContent},
     path::{Path, PathBuf},
@@ -23,6 +26,8 @@ const OTHERS_ENTER: u32 = 0o001;
 /// The stored directories whose protection the destination lacks.
 #[derive(Default)]
 pub struct Exposure {
+    /// False where the rule does not apply: in place, or without the permissions of Unix.
+    pub is_checked: bool,
     /// One that matters if the target gets the attributes of the restored directory.
     pub of_target: Option<PathBuf>,
     /// One that matters for the target's entries, if the target has attributes of its own.
@@ -41,7 +46,7 @@ impl Exposure {
     ) -> Result<Self, RepoError> {
         let start = run.path.as_deref().unwrap_or(Path::new("/"));
         let (files, target) = (view.context.files.clone(), run.target.clone());
-        let mut exposure = Self::default();
+        let mut exposure = Self { is_checked: true, ..Self::default() };
         let directories = view.context.run_blocking(move || directories_up_from(&*files, &target)).await;
         for path in start.ancestors().filter(|path| path.parent().is_some()) {
             let mut stored = view.require_entry(snapshot, path).await?;
@@ -82,6 +87,22 @@ pub fn make_private(entry: &mut Entry) {
         entry.attributes.mode &= !0o077;
         entry.xattrs.retain(|xattr| xattr.name.0 != b"system.posix_acl_access");
     }
+}
+
+/// The same for the attributes that an entry is to get.
+pub fn narrow(attributes: &mut Attributes) {
+    if attributes.kind != Kind::Symlink {
+        attributes.mode &= !0o077;
+        attributes.xattrs.retain(|xattr| xattr.name.0 != b"system.posix_acl_access");
+    }
+}
+
+/// Says why entries were left to their owners.
+pub fn warning(directory: &Path) -> String {
+    format!(
+        "{} was private and the destination is not, so only their owners can reach the restored files.",
+        directory.display()
+    )
 }
 
 /// Whether a stored path is in a user's profile on Windows, or above one. Snapshots do not have the rights of Windows.

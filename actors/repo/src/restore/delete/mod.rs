@@ -340,9 +340,9 @@ impl StoredDirectoryReader {
             Some(Omissions::Names(digests)) => Some(digests.into_iter().collect()),
             None => Some(BTreeSet::new()),
         };
-        let is_locked = directory.flags_on(self.view.context.files.system()) & IMMUTABLE_FLAGS != 0;
+        let locks = directory.flags_on(self.view.context.files.system()) & IMMUTABLE_FLAGS;
         let mut stored =
-            StoredDirectory { entries: BTreeMap::new(), omitted_digests: omitted, ignore_files: Vec::new(), is_locked };
+            StoredDirectory { entries: BTreeMap::new(), omitted_digests: omitted, ignore_files: Vec::new(), locks };
         let EntryContent::Directory { content } = directory.what else { return Ok(stored) };
         let mut stream = DirectoryStream::new(content);
         while let Some(entry) = stream.next(&self.view.trees).await? {

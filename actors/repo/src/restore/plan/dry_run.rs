@@ -1,6 +1,9 @@
 //! The part of a dry run that needs the comparison of existing files with the snapshot.
 
+use std::collections::BTreeSet;
+
 use env::files::Metadata;
+use protocol::path::PathBuf;
 
 use crate::restore::{
     OverwritePolicy, RestoreAction, RestoreListener,
@@ -9,6 +12,9 @@ use crate::restore::{
     target::locks,
 };
 
+const LOCKED_OR_IN_LOCKED: &str =
+    "it or its directory is locked; to let the restore change it, run `chattr -ia` on that as root";
+
 /// Reports the actions of a dry run for existing files.
 pub struct DryRunReporter {
     listener: RestoreListener,
@@ -16,16 +22,18 @@ pub struct DryRunReporter {
     overwrite: OverwritePolicy,
     /// Whether the current file, which may span batches, has been reported.
     is_reported: bool,
+    locked_paths: BTreeSet<PathBuf>,
 }
 
 impl DryRunReporter {
     pub fn new(listener: RestoreListener, rights: RestoreRights, overwrite: OverwritePolicy) -> Self {
-        Self { listener, rights, overwrite, is_reported: false }
+        Self { listener, rights, overwrite, is_reported: false, locked_paths: BTreeSet::new() }
     }
 
     /// Reports what a real run would do with the batch's files, and removes them from it, so that nothing is written. A
     /// file that spans batches is reported once.
     pub fn report_and_drop_files(&mut self, batch: &mut RestoreBatch) {
+        self.locked_paths.extend(std::mem::take(&mut batch.locked_paths));
         for PlannedPart { destination, target_state, part, .. } in std::mem::take(&mut batch.parts) {
             if part.is_first {
                 self.is_reported = false;
@@ -64,10 +72,8 @@ impl DryRunReporter {
 
             let Some(action) = action.filter(|_| !self.is_reported) else { continue };
             self.is_reported = true;
-            if let TargetState::ExistingFile(existing) = &target_state
-                && locks::stays_locked(existing, &part.attributes)
-            {
-                batch.outcome.problems.add(&destination.path, locks::LOCKED);
+            if self.locked_paths.contains(&destination.path) {
+                batch.outcome.problems.add(&destination.path, LOCKED_OR_IN_LOCKED);
                 continue;
             }
             batch.outcome.files += 1;
@@ -81,6 +87,8 @@ impl DryRunReporter {
             let FollowUpStep::HardLink(destination, link) = step else { continue };
             if link.source.restored_entry().is_some() {
                 batch.outcome.unchanged += 1;
+            } else if self.locked_paths.contains(&destination.path) {
+                batch.outcome.problems.add(&destination.path, LOCKED_OR_IN_LOCKED);
             } else {
                 batch.outcome.others += 1;
                 self.listener.report(RestoreAction::Replaced, &destination.path);

@@ -40,6 +40,7 @@ use super::{
     steps::RestoreBatch,
     survey::{TargetSurvey, journals},
     target::prepare::{self, PreparedTarget},
+    toctou_guard,
     write::{TargetWriter, write_failures::WriteFailures},
 };
 use crate::{
@@ -89,8 +90,8 @@ pub async fn set_up_and_restore(
     let overwrite = options.overwrite;
     let is_dry_run = options.dry_run.is_some();
     let platform = RestorePlatforms::new(&snapshot.manifest, run.path.as_deref(), files.system());
-    let was_locked = Box::pin(is_directory_locked(&view, &snapshot, &run, is_single_file)).await;
-    let prepare = move || prepare::prepare_target(&files, &target_path, &options, platform, was_locked);
+    let stored_locks = Box::pin(stored_locks_of_target(&view, &snapshot, &run, is_single_file)).await;
+    let prepare = move || prepare::prepare_target(&files, &target_path, &options, platform, stored_locks);
     let mut prepared = context.run_blocking(prepare).await?;
 
     let mut owners = OwnerMapping::default();
@@ -228,14 +229,17 @@ async fn find_start_entry(
     Ok(start_entry)
 }
 
-/// Whether the snapshot has a lock on the directory whose entries go into the target.
-async fn is_directory_locked(view: &SnapshotView, snapshot: &Snapshot, run: &RestoreRun, is_single_file: bool) -> bool {
-    let Some(path) = run.path.as_deref().and_then(|path| if is_single_file { path.parent() } else { Some(path) })
-    else {
-        return false;
-    };
+/// The locks of the stored directory whose entries go into the target, if the target's path ends like its own.
+async fn stored_locks_of_target(
+    view: &SnapshotView,
+    snapshot: &Snapshot,
+    run: &RestoreRun,
+    is_single_file: bool,
+) -> u32 {
+    let path = run.path.as_deref().and_then(|path| if is_single_file { path.parent() } else { Some(path) });
+    let Some(path) = path.filter(|path| run.target.ends_with(path.strip_prefix("/").unwrap_or(path))) else { return 0 };
     let directory = view.require_entry(snapshot, path).await;
-    directory.is_ok_and(|entry| entry.flags_on(view.context.files.system()) & IMMUTABLE_FLAGS != 0)
+    directory.map_or(0, |entry| entry.flags_on(view.context.files.system()) & IMMUTABLE_FLAGS)
 }
 
 /// The destinations of the sources below /dev. If such a source is stored as a file, it was read from a block device.
@@ -324,6 +328,12 @@ impl BatchPlanner {
                     prepared.check_owner(Some(&wanted), is_selected, options, target)?;
                     kept_attributes =
                         prepared.decide_kept_attributes(&wanted, stored_path, is_selected, options, target)?;
+                    if let (Some(_), None, None) = (&kept_attributes, &options.dry_run, &exposure.of_entries)
+                        && let Some((directory, existing)) =
+                            prepared.directory.as_deref().zip(prepared.existing.as_ref())
+                    {
+                        toctou_guard::warn_if_exposed(directory, existing, &wanted, target);
+                    }
                     is_given_away = kept_attributes.is_none() && rights.transfers_ownership(&wanted);
                     loses_target_acl = kept_attributes.as_ref().is_some_and(|kept| kept.loses_access_list(&wanted));
                     // The target is no restored file, so its owner and mode are no error.
@@ -339,12 +349,9 @@ impl BatchPlanner {
         let sets_target_mode = kept_attributes.is_none() && matches!(start, WalkStart::Directory(_, Some(_)));
         let protector = if sets_target_mode { &exposure.of_target } else { &exposure.of_entries };
         if let Some(protector) = protector {
-            progress.warn(format!(
-                "{} was private and the destination is not, so only their owners can reach the restored files.",
-                protector.display()
-            ));
+            progress.warn(privacy::warning(protector));
         }
-        let survey = TargetSurvey::new(
+        let mut survey = TargetSurvey::new(
             target.clone(),
             (kept_attributes, is_given_away),
             prepared,
@@ -352,6 +359,7 @@ impl BatchPlanner {
             options,
             progress.clone(),
         );
+        survey.protects_entries = exposure.is_checked;
         let dry_run = options.dry_run.clone().map(|listener| DryRunReporter::new(listener, rights, options.overwrite));
         let mut walker = BatchWalker::new(
             context.clone(),

@@ -10,12 +10,13 @@ use protocol::path::{Path, PathBuf};
 use super::{DestinationState, DirectoryLock, DirectoryState, SurveyFrame, TargetSurvey, journals::JournalTracker};
 use crate::restore::{
     RestoreAction,
+    attributes::privacy,
     plan::select::SelectionVerdict,
-    steps::FollowUpStep,
+    steps::{FollowUpStep, RestoreStep},
     target::{
         case_sensitivity::{self, NameCollisionGuard},
         destination::EntryDestination,
-        locks::{self, LiftedLock},
+        locks,
         read_only::OWNER_BITS,
     },
     toctou_guard::{self, EntrySwapRisk, KeptAttributes, SwapRisk},
@@ -33,6 +34,16 @@ impl TargetSurvey {
         if !matches!(state, DirectoryState::Blocked) {
             self.outcome.directories += 1;
             self.progress.directories.add(1);
+        }
+
+        let is_exposed = match &state {
+            DirectoryState::Existing(directory) if self.protects_entries && kept.is_some() => {
+                directory.metadata().is_ok_and(|existing| toctou_guard::is_exposed(&**directory, &existing, wanted))
+            }
+            _ => false,
+        };
+        if is_exposed {
+            self.progress.warn(privacy::warning(&path));
         }
 
         // A directory that goes to another user lets that user swap its entries after an interruption.
@@ -53,7 +64,23 @@ impl TargetSurvey {
             is_given_away,
             has_server_tables: false,
             lock,
+            is_exposed,
         });
+    }
+
+    /// Leaves the step's entry to its owner alone, if its directory is exposed.
+    pub(super) fn protect_if_exposed(&self, step: &mut RestoreStep) {
+        let (attributes, own_frames) = match step {
+            RestoreStep::Enter(_, attributes, _) | RestoreStep::CreateSpecial(_, _, _, attributes, _) => {
+                (attributes, 0)
+            }
+            RestoreStep::WritePart(_, part) => (&mut part.attributes, 0),
+            RestoreStep::HardLink(_, link) => (&mut link.attributes, 0),
+            RestoreStep::Leave(attributes) => (attributes, 1),
+        };
+        if self.stack.iter().rev().nth(own_frames).is_some_and(|parent| parent.is_exposed) {
+            privacy::narrow(attributes);
+        }
     }
 
     fn is_inside_given_away(&self) -> bool {
@@ -91,6 +118,11 @@ impl TargetSurvey {
                     "a symbolic link to {} is in the way of a directory: remove the link, or restore to its target",
                     Path::new(&link_target).display()
                 );
+                return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
+            }
+            DestinationState::Taken(..) if verdict == SelectionVerdict::AncestorOnly => {
+                let reason =
+                    "a file that is not selected is in the way of a directory: move it aside, or select it too";
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
             }
             DestinationState::Taken(destination, existing) => {
@@ -153,12 +185,15 @@ impl TargetSurvey {
         let is_meant_to_stay = policy_keeps || kept_as_ancestor.is_some();
         let mut kept = kept_as_ancestor.or(kept_by_guard);
         if locks::stays_locked(&existing, wanted) {
-            *lock = DirectoryLock::Stays;
+            *lock = DirectoryLock::Stays(existing.locks);
             let differs =
                 kept.is_none() && !toctou_guard::has_wanted_access(&*directory, &self.rights, &existing, wanted);
             kept = Some(KeptAttributes { attributes: None, problem: differs.then_some(locks::LOCKED) });
         } else if existing.locks != 0 && self.dry_run.is_none() {
-            *lock = LiftedLock::new(directory.clone())?.map_or(DirectoryLock::None, DirectoryLock::Lifted);
+            *lock = DirectoryLock::Liftable(directory.clone());
+            if kept.is_none() {
+                lock.lift();
+            }
         }
         // A directory that will get the snapshot's permissions must not be more open than those while it is filled.
         match (&kept, &self.dry_run) {
@@ -170,7 +205,9 @@ impl TargetSurvey {
                     listener.report(RestoreAction::Adjusted, path);
                 }
             }
-            (Some(_), None) if is_meant_to_stay => toctou_guard::warn_if_exposed(&*directory, &existing, wanted, path),
+            (Some(_), None) if is_meant_to_stay && !self.protects_entries => {
+                toctou_guard::warn_if_exposed(&*directory, &existing, wanted, path)
+            }
             (Some(_), _) => {}
         }
 

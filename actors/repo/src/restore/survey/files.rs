@@ -10,7 +10,10 @@ use crate::restore::{
     RestoreAction, has_unfinished_mode,
     plan::compare::{PrefixMatch, compare_prefix},
     steps::{FilePart, PlannedPart, TargetState},
-    target::destination::{self, EntryDestination},
+    target::{
+        destination::{self, EntryDestination},
+        locks,
+    },
     write::resumable::ResumableFile,
 };
 
@@ -154,12 +157,17 @@ impl TargetSurvey {
             self.record_kept(&destination.path, part.file_len);
             return Ok(None);
         }
-        // A locked file that seems to be the snapshot's is no obstacle, and is compared as usual.
+        // A file that may need no replacement is compared as usual. Only its own lock forbids new attributes.
         if let Err(locked) = self.require_unlocked(Some(&existing), &part.attributes) {
             let has_size = existing.kind == Kind::File && existing.len == part.file_len;
-            if !has_size || !destination.has_attributes(&self.rights, &existing, &part.attributes)? {
+            let may_be_adjusted =
+                !locks::stays_locked(&existing, &part.attributes) && existing.mtime == part.attributes.mtime;
+            if !has_size
+                || !may_be_adjusted && !destination.has_attributes(&self.rights, &existing, &part.attributes)?
+            {
                 return Err(locked);
             }
+            self.locked_paths.push(destination.path.clone());
         }
         if existing.kind != Kind::File {
             destination::check_not_device(&existing, part.is_image)?;

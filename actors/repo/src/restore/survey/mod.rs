@@ -9,6 +9,7 @@ mod continuation;
 mod directories;
 mod files;
 pub(super) mod journals;
+mod locks;
 
 use std::{collections::BTreeSet, io, sync::Arc};
 
@@ -19,7 +20,7 @@ use protocol::{
 };
 
 pub use self::continuation::{ContinuedRestore, is_same_time};
-use self::journals::JournalTracker;
+use self::{journals::JournalTracker, locks::DirectoryLock};
 use super::{
     OverwritePolicy, RestoreAction, RestoreListener, RestoreOptions, RestoreOutcome,
     attributes::privileges::RestoreRights,
@@ -29,7 +30,6 @@ use super::{
         case_sensitivity::NameCollisionGuard,
         data_dirs::DataDirGuard,
         destination::{self, EntryDestination, InodeIdentity},
-        locks::{self, LiftedLock},
         prepare::PreparedTarget,
     },
     toctou_guard::{EntrySwapRisk, KeptAttributes},
@@ -55,6 +55,10 @@ pub struct TargetSurvey {
     resumable: Option<Arc<ResumableFile>>,
     /// Whether to skip the rest of the file that the last batch did not finish.
     pub skips_unfinished_file: bool,
+    /// Whether the entries of a directory that stays more open than in the snapshot are made private.
+    pub protects_entries: bool,
+    /// See [`RestoreBatch::locked_paths`].
+    locked_paths: Vec<PathBuf>,
     outcome: RestoreOutcome,
 }
 
@@ -72,14 +76,8 @@ struct SurveyFrame {
     /// Whether it gets the system tables of a MariaDB or MySQL server. A dump beside those is a leftover.
     has_server_tables: bool,
     lock: DirectoryLock,
-}
-
-/// The lock of a directory in the target.
-enum DirectoryLock {
-    None,
-    Lifted(LiftedLock),
-    /// No name in it can be created or replaced.
-    Stays,
+    /// Whether it stays more open than in the snapshot, so that its entries are left to their owners.
+    is_exposed: bool,
 }
 
 /// The state of a directory in the target.
@@ -128,10 +126,13 @@ impl TargetSurvey {
                 is_given_away,
                 has_server_tables: false,
                 lock: DirectoryLock::None,
+                is_exposed: false,
             }],
             unfinished_file: None,
             resumable: None,
             skips_unfinished_file: false,
+            protects_entries: false,
+            locked_paths: Vec::new(),
             outcome: RestoreOutcome::default(),
         }
     }
@@ -153,7 +154,8 @@ impl TargetSurvey {
         self.skips_unfinished_file = false;
 
         let mut batch = RestoreBatch::default();
-        for step in steps {
+        for mut step in steps {
+            self.protect_if_exposed(&mut step);
             match step {
                 RestoreStep::Enter(path, wanted, verdict) => self.enter_directory(path, &wanted, verdict),
                 RestoreStep::CreateSpecial(path, what, link, wanted, link_source) => {
@@ -171,6 +173,7 @@ impl TargetSurvey {
             self.outcome.stale_journals.extend(self.stack.iter_mut().flat_map(|frame| frame.journals.take_stale()));
         }
         batch.outcome = std::mem::take(&mut self.outcome);
+        batch.locked_paths = std::mem::take(&mut self.locked_paths);
         // The batch may wait in a plan with many others.
         batch.parts.shrink_to_fit();
         batch
@@ -199,18 +202,6 @@ impl TargetSurvey {
             listener.report(action, path);
         }
         self.dry_run.is_some()
-    }
-
-    /// Fails if a lock forbids creating or replacing an entry of the directory that was entered last. A dry run and a
-    /// real one both ask here, so that they agree.
-    fn require_unlocked(&self, existing: Option<&Metadata>, wanted: &Attributes) -> io::Result<()> {
-        if existing.is_some_and(|existing| locks::stays_locked(existing, wanted)) {
-            return Err(locks::locked_error(locks::LOCKED));
-        }
-        if self.stack.last().is_some_and(|frame| matches!(frame.lock, DirectoryLock::Stays)) {
-            return Err(locks::locked_error(locks::IN_LOCKED_DIRECTORY));
-        }
-        Ok(())
     }
 
     /// Finds out whether `path`, in the directory that was entered last, is free, taken or blocked. `link_source` is
@@ -256,6 +247,8 @@ impl TargetSurvey {
                     self.outcome.skipped_data_dirs.push(destination.path);
                     return None;
                 }
+                // The write stage reports a lock that stays, unless the link is there already.
+                let _ = self.require_unlocked(None, &link.attributes);
                 return Some(FollowUpStep::HardLink(destination, link));
             }
             _ => self.inspect(&path, None),
@@ -271,6 +264,9 @@ impl TargetSurvey {
             }
             Ok(DestinationState::Taken(destination, existing)) => {
                 if link.source.restored_entry().is_some_and(|(_, source)| source == InodeIdentity::of(&existing)) {
+                    if self.require_unlocked(Some(&existing), &link.attributes).is_err() {
+                        self.locked_paths.push(path);
+                    }
                     // Only the comparison shows whether the file that it is linked to stays.
                     return Some(FollowUpStep::HardLink(destination, link));
                 }
@@ -285,7 +281,9 @@ impl TargetSurvey {
             _ => None,
         };
 
-        if let Err(error) = self.require_unlocked(existing.as_ref(), &link.attributes) {
+        let source = link.source.restored_entry().and_then(|(source, _)| source.stat().ok().flatten());
+        let mut ends = [existing.as_ref(), source.as_ref()].into_iter();
+        if let Err(error) = ends.try_for_each(|end| self.require_unlocked(end, &link.attributes)) {
             self.outcome.record_failure(&path, &error, "");
         } else {
             self.outcome.others += 1;

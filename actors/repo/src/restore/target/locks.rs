@@ -1,12 +1,14 @@
 //! Lifts the immutable and append-only flags of existing entries while a restore changes them.
 //!
-//! Invariant: a lock is lifted only if the snapshot has one on the same entry. Somebody has set any other on purpose
+//! Invariant: a lock is lifted only if the snapshot has it on the same entry. Somebody has set any other on purpose
 //! since the backup, so the restore leaves that entry alone and reports it.
 
 use std::{io, sync::Arc};
 
 use env::files::{Attributes, Handle, IMMUTABLE_FLAGS, Metadata};
 
+/// The lock that still lets a directory get subdirectories.
+pub const APPEND_ONLY: u32 = 0x20;
 /// The problem of an entry whose own lock stays.
 pub const LOCKED: &str = "it is locked; to let the restore change it, run `chattr -ia` on it as root";
 /// The problem of an entry in a directory whose lock stays.
@@ -15,12 +17,12 @@ pub const IN_LOCKED_DIRECTORY: &str =
 
 /// Whether an entry has a lock that the restore may not lift. Only root's `wanted` attributes have locks.
 pub fn stays_locked(existing: &Metadata, wanted: &Attributes) -> bool {
-    existing.locks != 0 && (existing.kind != wanted.kind || wanted.flags & IMMUTABLE_FLAGS == 0)
+    existing.locks != 0 && (existing.kind != wanted.kind || existing.locks & !wanted.flags != 0)
 }
 
 /// Whether the restore would give an entry another lock than it has.
 pub fn lacks_lock(existing: &Metadata, wanted: &Attributes) -> bool {
-    ![0, existing.locks].contains(&(wanted.flags & IMMUTABLE_FLAGS))
+    !stays_locked(existing, wanted) && existing.locks != wanted.flags & IMMUTABLE_FLAGS
 }
 
 /// The error for a change that a lock forbids.

@@ -135,11 +135,6 @@ impl PreparedTarget {
         }
 
         match (&kept, &options.dry_run) {
-            (Some(_), None) => {
-                if let Some(existing) = existing {
-                    toctou_guard::warn_if_exposed(directory, existing, wanted, target);
-                }
-            }
             (Some(_), _) => {}
             (None, Some(listener)) => {
                 let differs = |existing| !toctou_guard::has_wanted_access(directory, &self.rights, existing, wanted);
@@ -226,13 +221,13 @@ fn target_error(target: &Path, error: io::Error) -> RepoError {
 }
 
 /// Creates the target directory, or checks that the existing one may be used. A dry run creates nothing.
-/// `was_locked` says whether the snapshot has a lock on the directory that the target stands for.
+/// `stored_locks` are those that the snapshot has on the target.
 pub fn prepare_target(
     files: &Arc<dyn Files>,
     target: &Path,
     options: &RestoreOptions,
     platform: RestorePlatforms,
-    was_locked: bool,
+    stored_locks: u32,
 ) -> Result<PreparedTarget, RepoError> {
     let overwrite = options.overwrite;
     let is_dry_run = options.dry_run.is_some();
@@ -275,11 +270,12 @@ pub fn prepare_target(
     let mut made_writable = None;
     let mut created = Vec::new();
     let mut unlocked = None;
-    if directory.metadata().is_ok_and(|deepest| deepest.locks != 0) {
-        if !missing.is_empty() {
-            return Err(to_target_error(locks::locked_error(locks::IN_LOCKED_DIRECTORY)));
-        }
-        if !(was_locked && has_root_privileges) {
+    let found_locks = directory.metadata().map_or(0, |deepest| deepest.locks);
+    if !missing.is_empty() && found_locks & !locks::APPEND_ONLY != 0 {
+        return Err(to_target_error(locks::locked_error(locks::IN_LOCKED_DIRECTORY)));
+    }
+    if missing.is_empty() && found_locks != 0 {
+        if !has_root_privileges || found_locks & !stored_locks != 0 {
             return Err(to_target_error(locks::locked_error(locks::LOCKED)));
         }
         if !is_dry_run {

@@ -22,6 +22,10 @@ pub struct InodeLock {
 impl InodeLock {
     pub fn apply(self, outcome: &mut RestoreOutcome) {
         let lock = |handle: &dyn Handle| -> io::Result<()> {
+            // Another lock was set on purpose after the backup.
+            if handle.metadata()?.locks & !self.flags != 0 {
+                return Ok(());
+            }
             handle.lock(self.flags).map_err(|error| AttributeKind::Flags.failure(error).into())
         };
         let locked = match self.entry {

@@ -251,7 +251,7 @@ pub async fn write_batch(
     progress: &Arc<RunProgress>,
 ) -> Result<TargetWriter, RepoError> {
     let LoadedBatch { batch, fetched } = loaded;
-    let RestoreBatch { mut parts, follow_ups, outcome } = batch;
+    let RestoreBatch { mut parts, follow_ups, outcome, .. } = batch;
     let problems_before = target_writer.outcome.problems.count;
     target_writer.outcome.merge(outcome);
     target_writer.outcome.bytes_fetched += fetched.bytes_fetched;

@@ -260,9 +260,9 @@ pub async fn carry_out(
     home.save_cluster(&remains.keyset.1.name, &rebuilt.trust)?;
 
     let operator = actors_operator::Operator::new(env, *admin_seed, rebuilt.trust.clone())?;
-    for (repository, options) in &remains.prune_schedules {
+    for (repository, options) in remains.pruning_to_resume() {
         let refusal = if remains.is_safe_to_prune() {
-            let enabled = operator.order_prune(*repository, protocol::replicated::PruneAction::Enable(*options)).await;
+            let enabled = operator.order_prune(repository, protocol::replicated::PruneAction::Enable(options)).await;
             enabled.err().map(|failure| failure.to_string())
         } else {
             Some("the cluster may not know all backups".into())

@@ -124,7 +124,9 @@ pub(super) async fn restore(
     let deletion_exit = deletion.map_or(CommandExit::Success, |deletion| deletion.finish(output));
     if args.delete && !args.yes {
         // The advice names the id, because `latest` may be another snapshot by then. An id would mean only one job.
-        let step = if state.layers.len() > 1 {
+        let step = if outcome.problems.count > 0 {
+            "deal with the errors above, and preview again".to_owned()
+        } else if state.layers.len() > 1 {
             "add --yes".to_owned()
         } else {
             format!("name snapshot {} and add --yes", snapshot.id.short())

@@ -17,13 +17,17 @@ pub async fn arrange(configs: &[PathBuf]) -> Option<String> {
     let program = std::env::current_exe().ok()?;
     let home = std::env::home_dir()?;
     let is_lingering = run("loginctl", &["enable-linger"]).await.is_ok();
+    let by_cron = || {
+        add_to_crontab(&program, configs, &home)
+            .map(|()| "cron starts it again after a reboot. To end that, remove its lines with `crontab -e`.".into())
+    };
     // Without lingering, user units start only at a login, so cron is the better choice.
-    if !is_lingering && add_to_crontab(&program, configs, &home).is_some() {
-        return Some("cron starts it again after a reboot. To end that, remove its lines with `crontab -e`.".into());
+    if !is_lingering && let Some(text) = by_cron() {
+        return Some(text);
     }
-    let units = enable_user_units(&program, configs, &home).await?.join(" ");
+    let Some(units) = enable_user_units(&program, configs, &home).await else { return by_cron() };
     let when = if is_lingering { "after a reboot" } else { "when you log in" };
-    Some(format!("systemd starts it again {when}. To end that: systemctl --user disable --now {units}"))
+    Some(format!("systemd starts it again {when}. To end that: systemctl --user disable --now {}", units.join(" ")))
 }
 
 async fn enable_user_units(program: &Path, configs: &[PathBuf], home: &Path) -> Option<Vec<String>> {

@@ -192,21 +192,9 @@ impl SetupSummary<'_> {
         let ports = self.ports_text(has_tcp);
         let firewall = if state.is_on_loopback() { "" } else { "; open them in the firewall" };
         lines.push(format!("Server     {}, {ports}{firewall}", state.address));
-        lines.push(match (outcome.has_pruning, state.rebuild.is_some()) {
-            (true, _) => format!(
-                "Pruning    weekly; {} shows the retention",
-                command!("nuthatch policy get cluster").as_written()
-            ),
-            (false, true) => {
-                format!(
-                    "Pruning    off; once the lost machines have their files, run {}",
-                    command!("nuthatch storage prune --enable").as_written()
-                )
-            }
-            (false, false) => {
-                format!("Pruning    off; {} shows the retention", command!("nuthatch policy get cluster").as_written())
-            }
-        });
+        let pruning = if outcome.has_pruning { "weekly" } else { "off" };
+        let policy = command!("nuthatch policy get cluster").as_written();
+        lines.push(format!("Pruning    {pruning}; {policy} shows the retention"));
         lines.join("\n")
     }
 }

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     backup::{
-        pipeline::batch::{SplitRule, WalkItem},
+        pipeline::batch::{FileAudience, SplitRule, WalkItem},
         scan::{
             output::batch_builder::{BatchBuilder, BatchPosition},
             sqlite::SqliteRole,
@@ -49,8 +49,7 @@ pub struct OpenSourceFile {
     pub is_stream: bool,
     /// Whether the input is a reflink copy of the file.
     pub is_reflink_copy: bool,
-    /// Whether every local account can read it. That is unknown for a stream or an import.
-    pub is_public: bool,
+    pub audience: FileAudience,
     /// Its metadata when it was opened.
     pub metadata: Metadata,
     /// Whether any later change will show in its timestamps.
@@ -109,7 +108,7 @@ impl OpenSourceFile {
             torn_reason: None,
             is_stream: false,
             is_reflink_copy: false,
-            is_public: false,
+            audience: FileAudience::Restricted,
             next_hole_offset: if has_holes { 0 } else { u64::MAX },
             metadata,
             has_reliable_timestamps,
@@ -295,7 +294,7 @@ impl OpenSourceFile {
             let range = self.uncut_offset..self.uncut_offset + chunk_len;
             let is_ended_stream = is_end_of_data && self.metadata.len == u64::MAX;
             let file_len = if is_ended_stream { self.bytes_read } else { self.metadata.len };
-            batch.add_chunk(range, file_offset, file_len, self.is_public, split_rule);
+            batch.add_chunk(range, file_offset, file_len, self.audience, split_rule);
             self.uncut_offset += chunk_len;
         }
     }

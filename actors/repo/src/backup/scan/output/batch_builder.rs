@@ -12,7 +12,7 @@ use protocol::{
 };
 
 use crate::{
-    backup::pipeline::batch::{PlaintextBatch, PlaintextChunk, SplitRule, WalkItem},
+    backup::pipeline::batch::{FileAudience, PlaintextBatch, PlaintextChunk, SplitRule, WalkItem},
     buffers::{BufferPool, PooledBuffer},
     chunker::ChunkCutter,
     keys::RepoKeys,
@@ -113,11 +113,13 @@ impl BatchBuilder {
         range: Range<usize>,
         file_offset: u64,
         file_len: u64,
-        is_public: bool,
+        audience: FileAudience,
         split_rule: SplitRule,
     ) {
-        let is_private = self.keys.encrypts_privately(file_len, is_public);
-        self.batch.chunks.push(PlaintextChunk { range, file_offset, is_private, split_rule });
+        let is_private = self.keys.encrypts_privately(file_len, audience == FileAudience::Everyone);
+        let may_have_been_shared =
+            is_private && audience == FileAudience::RestrictedAndOld && !self.keys.encrypts_privately(file_len, true);
+        self.batch.chunks.push(PlaintextChunk { range, file_offset, is_private, may_have_been_shared, split_rule });
         self.add_small_item(WalkItem::Chunk);
     }
 

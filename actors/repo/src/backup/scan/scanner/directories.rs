@@ -34,7 +34,7 @@ use crate::{
     paths,
 };
 
-const OTHERS_ENTER: u32 = 0o001;
+const ALL_ENTER: u32 = 0o011;
 const ENCRYPTED_AND_LOCKED: &str = "it is encrypted and locked";
 
 impl SourceScanner {
@@ -293,7 +293,7 @@ impl SourceScanner {
         }
         let earlier = self.take_earlier_directory(id, &mut entry);
 
-        let is_private = entry.attributes.mode & OTHERS_ENTER == 0;
+        let is_private = entry.attributes.mode & ALL_ENTER != ALL_ENTER;
         let variable_len = xattrs_memory_bytes(&entry.xattrs);
         self.store_entry(WalkItem::EnterDirectory(entry), variable_len);
         self.stack.descend(path, directory, pending_names, parent_entries);

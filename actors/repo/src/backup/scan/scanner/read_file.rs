@@ -12,7 +12,7 @@ use protocol::{
 use super::SourceScanner;
 use crate::backup::{
     parents::cursor::ParentLookup,
-    pipeline::batch::{PlaintextBatch, WalkItem},
+    pipeline::batch::{FileAudience, PlaintextBatch, WalkItem},
     scan::{
         ParentNodeRequest, WalkStep, broken_stream_error, describe_io_error,
         file::{
@@ -38,7 +38,7 @@ const RETRY_BYTES_MAX: u64 = 64 << 20;
 /// A file that is expected to change gets no retry if it is longer than this, because every attempt would upload its
 /// changed chunks.
 const CHANGING_FILE_BYTES_MAX: u64 = 8 << 20;
-const OTHERS_READ: u32 = 0o004;
+const ALL_READ: u32 = 0o044;
 
 impl SourceScanner {
     /// Opens a file; the next steps read it.
@@ -132,8 +132,19 @@ impl SourceScanner {
     /// Has the next steps read this file from its start.
     fn read_from_start(&mut self, mut open_file: OpenSourceFile, previous_chunks: PreviousChunks) {
         open_file.previous_chunks = Some(previous_chunks);
-        open_file.is_public = open_file.metadata.mode & OTHERS_READ != 0 && self.stack.admits_everyone();
+        open_file.audience = self.audience_of(&open_file.metadata);
         self.current_file.start_reading(open_file, &self.batch);
+    }
+
+    fn audience_of(&self, file: &Metadata) -> FileAudience {
+        let created_secs = u64::try_from(file.birth.unwrap_or(file.mtime).secs).unwrap_or(0);
+        if file.mode & ALL_READ == ALL_READ && self.stack.admits_everyone() {
+            FileAudience::Everyone
+        } else if self.stack.oldest_parent_time().is_some_and(|parent| created_secs <= parent.0 / 1000) {
+            FileAudience::RestrictedAndOld
+        } else {
+            FileAudience::Restricted
+        }
     }
 
     /// Counts a file that a dry run could open as if it had been read.

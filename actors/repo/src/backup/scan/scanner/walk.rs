@@ -354,6 +354,8 @@ impl SourceScanner {
         if let Some(frame) = self.stack.current_mut() {
             frame.keep_reason = keep_reason;
             frame.is_ignored = is_ignored;
+            // The directories to which a link leads are not examined.
+            frame.is_private |= metadata.kind == Kind::Symlink;
         }
         // Within a source, record that names were skipped here, so that `restore --delete` spares them.
         if self.rules.is_inside_source() {

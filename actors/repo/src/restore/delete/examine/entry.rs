@@ -44,7 +44,8 @@ impl DeletionPlanner {
             && (rules.source.is_some() && !leads_to_source && !self.scope.may_keep_existing)
             && [verdict, self.scope.selector.evaluate(&relative, !is_dir, rules.is_included).0]
                 == [SelectionVerdict::Selected; 2];
-        frame.may_hinder_restore |= is_obstacle || cached.locks != 0;
+        frame.may_hinder_restore |=
+            is_stored && entry.is_some() != is_dir || cached.locks != 0 && verdict != SelectionVerdict::Excluded;
         let aside = destination::replaced_path(&relative);
         if is_obstacle && !frame.names.contains(aside.file_name().unwrap_or_default()) {
             entry = None;

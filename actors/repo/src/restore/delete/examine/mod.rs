@@ -55,8 +55,8 @@ pub struct StoredDirectory {
     pub omitted_digests: Option<BTreeSet<[u8; 8]>>,
     /// The names and contents of its ignore files.
     pub ignore_files: Vec<(OsString, Bytes)>,
-    /// Whether it has a lock, so that the restore may lift the one that it finds.
-    pub is_locked: bool,
+    /// Its immutable and append-only flags, which the restore may lift where it finds them.
+    pub locks: u32,
 }
 
 /// The path and entry of the directory of the snapshot that must be read before the walk resumes.
@@ -297,7 +297,8 @@ impl DeletionPlanner {
         let marker_reason = self.marker_exclusion(&path, |name| is_in_source && frame.names.contains(name));
         // A marker such as CACHEDIR.TAG keeps the whole directory only if the snapshot lacks it.
         let new_directory_reason = if stored.is_none() { marker_reason.clone() } else { None };
-        let is_locked = frame.directory.metadata().is_ok_and(|metadata| metadata.locks != 0);
+        let liftable = stored.as_ref().filter(|_| self.files.may_set_owner()).map_or(0, |stored| stored.locks);
+        let stays_locked = frame.directory.metadata().is_ok_and(|metadata| metadata.locks & !liftable != 0);
         if let Some(reason) = own_directory_reason.map(String::from).or(new_directory_reason) {
             self.plan.spare(self.target_path(&frame.relative), reason);
             frame.names = Names::default();
@@ -306,7 +307,7 @@ impl DeletionPlanner {
             frame.inherited.spare_reason = frame.inherited.spare_reason.take().or(marker_reason);
             self.add_ignore_files(&mut frame.inherited, &path, Some(&*frame.directory), stored.as_ref());
             frame.spare_reason = stored.as_ref().and_then(|stored| reason_to_spare_extras(&frame, stored, is_source));
-            if is_locked && !(self.files.may_set_owner() && stored.as_ref().is_some_and(|stored| stored.is_locked)) {
+            if stays_locked {
                 frame.spare_reason = Some("its directory is locked");
             }
         }

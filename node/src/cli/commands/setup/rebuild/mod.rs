@@ -332,6 +332,8 @@ async fn carry_out(
     if state.is_rebuilt_in_place() {
         // The old orchestrator may have taken commits since the preview.
         plan.read_again(args, (env, home), output).await?;
+        // The report of this rebuild says why pruning is off.
+        plan.remains.prune_schedules.clear();
     }
     let mut exit = if plan.remains.damaged_commits.is_empty() { CommandExit::Success } else { CommandExit::FileErrors };
     let mut created_key = location::CreatedKey::default();
@@ -388,10 +390,7 @@ async fn carry_out(
         public_address: None,
         code: cluster::adoption_code(state).await?,
     }];
-    // A pin or a snapshot may be missing, so a person decides about pruning.
-    if exit != CommandExit::Success || state.is_rebuilt_in_place() {
-        remains.prune_schedules.clear();
-    }
+    remains.may_lack_backups |= exit != CommandExit::Success;
     Box::pin(rebuild::carry_out(env, home, &remains, &candidates, (&key.root, Some(&key)), &key.trust, output)).await?;
     state.stage = SetupStage::StorageAdded;
     state.save(home)?;
@@ -401,18 +400,7 @@ async fn carry_out(
         return Ok(exit);
     }
     rebuild::print_next_steps(&remains, key.trust.keyset_floor, output);
-    output.note(&if remains.removed_admins.is_empty() {
-        format!(
-            "Note: This directory's admin key is the old one. If a copy of it may be in other hands, add another \
-             admin, and remove it with {}.",
-            command!("nuthatch admin remove")
-        )
-    } else {
-        format!(
-            "Note: The lost server's keys no longer work. If it may be in other hands, also run {}.",
-            command!("nuthatch domain rotate")
-        )
-    });
+    output.note(&lost_keys::closing_note(&remains));
     if is_moved {
         output.note(&format!("Note: On each remaining machine, run {}.", command!("nuthatch reconnect {}", address)));
     }

@@ -100,9 +100,7 @@ impl ServerRebuildPlan {
             None => Box::pin(plan.initial_state(args, home, repository, output)).await?,
         };
         if let Some(rebuild) = &mut state.rebuild {
-            if rebuild.is_in_place {
-                plan.remains.prune_schedules.clear();
-            }
+            plan.remains.may_lack_backups = rebuild.is_in_place;
             if !args.rebuild.keep_admin.is_empty() {
                 rebuild.kept_admins.clone_from(&args.rebuild.keep_admin);
             }

@@ -330,7 +330,7 @@ fn exclusion_rules(args: ExclusionArgs, roots: &[&StoredPath]) -> Result<BackupR
         caseless_patterns: patterns::expand(&args.iexclude, roots)?,
         one_file_system: args.one_file_system,
         excludes_caches: args.exclude_caches,
-        marker_files: args.exclude_if_present.iter().map(|name| stored_name(name)).collect(),
+        marker_files: args.exclude_if_present.iter().flat_map(|name| repo::all_forms(stored_name(name))).collect(),
         no_ignore_files: args.no_ignore_files,
         ..BackupRules::default()
     };
