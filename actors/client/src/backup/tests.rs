@@ -84,7 +84,7 @@ async fn offline_backup_does_not_begin_if_it_would_disturb_the_machine() {
         ("least_version=99.0.0", "main", BackupMode::Job, Some(Cause::OUTDATED)),
         ("after+=start", "removed", BackupMode::Job, Some(Cause::INTERRUPTED)),
     ] {
-        let mut configuration = Machine::configuration(&[change]);
+        let mut configuration = Machine::configuration(&["fs_snapshot=off", change]);
         let request = request(job, &[]);
         let progress = RunProgress::default();
         let cancel = CancellationToken::new();

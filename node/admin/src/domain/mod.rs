@@ -48,8 +48,8 @@ pub async fn run(command: DomainCommand, output: CommandOutput) -> Result<Comman
 
 /// Create a domain: a group of machines that deduplicate together.
 ///
-/// A member of a domain can tell whether another member has a file that it also has. Put machines in one domain only if
-/// they may know that about each other.
+/// A member of a domain can tell whether another member has a file that it also has, unless that file is small and
+/// private. Put machines in one domain only if they may know that about each other.
 ///
 /// The domain's secrets are generated on this machine and encrypted for the admins and the root key. Tokens carry them
 /// to the clients, so the orchestrators never see them.

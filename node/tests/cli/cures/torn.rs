@@ -30,7 +30,10 @@ pub fn advice_cures_a_torn_file_whose_last_consistent_snapshot_stays_meanwhile()
     let fleet = cluster_with_laptop(&["retention_holds=false"]);
     let image = fleet.file("vm/image");
     put(image.as_ref(), &"x".repeat(IMAGE_BYTES as usize));
-    fleet.set("client:laptop", &["--job", "vm", &format!("sources={}", fleet.file("vm")), "keep_last=1"]);
+    fleet.set(
+        "client:laptop",
+        &["--job", "vm", &format!("sources={}", fleet.file("vm")), "keep_last=1", "fs_snapshot=off"],
+    );
     let back_up = || fleet.client("laptop", &["backup", "--job", "vm"]);
     let is_protected = || fleet.operator(&["client", "show", "laptop"]).well()["protected"] == true;
     let last_consistent = || {

@@ -76,7 +76,7 @@ fn guide_for_kopia_keeps_pins_and_the_settings_of_setup() {
     assert_eq!(values, ["/srv/books", "2", "2d", "auto"]);
     assert!(type_in(dir, "you", "nuthatch policy get tag:laptop").contains("on_battery"));
 
-    type_in(dir, "you", "nuthatch policy set cluster keep_within=none keep_daily=0 keep_monthly=0");
+    type_in(dir, "you", "nuthatch policy set cluster keep_within=none keep_daily=0 keep_monthly=0 --yes");
     let kept = eventually(snapshots, |kept| kept.len() == 2);
     assert_eq!(kept[0]["tags"], json!(["pin:year-end"]));
 }

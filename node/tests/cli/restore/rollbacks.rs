@@ -80,6 +80,8 @@ fn a_typed_name_matches_the_other_unicode_form() {
     assert_eq!(restore(&fleet, &format!("source/{COMPOSED}"), "by-address", &[]).well()["files"], 1);
     assert_eq!(restore(&fleet, "source", "by-path", &["--path", COMPOSED, "--path", "index"]).well()["files"], 2);
     assert_eq!(restore(&fleet, "source", "by-pattern", &["--include", "Pr\u{e9}s*"]).well()["files"], 1);
+    let typed_talk = fleet.file(&format!("source/{COMPOSED}/talk"));
+    assert_eq!(fleet.client("a", &["versions", &typed_talk]).well()["versions"].as_array().unwrap().len(), 1);
 
     let typed_source = format!("sources={}", fleet.file(&format!("source/{COMPOSED}")));
     fleet.set("cluster", &["--job", "typed", &typed_source]);
@@ -132,4 +134,12 @@ fn files_of_a_private_home_stay_private_elsewhere() {
         restore(&fleet, folder, target, &[]).well();
         assert_eq!(mode(checked), expected, "{checked}");
     }
+
+    // A directory that exists keeps its mode, so its entries must do without its protection.
+    put(&fleet.path("public/all/ada/other"), "");
+    for name in ["public/all", "public/all/ada"] {
+        set_mode(name, 0o755);
+    }
+    restore(&fleet, "source", "public/all", &["--overwrite", "never"]).well();
+    assert!(["public/all/ada", "public/all/ada/Documents"].map(mode).contains(&0o700));
 }

@@ -135,7 +135,9 @@ fn a_link_that_moves_is_one_series_and_a_policy_change_counts_the_expiring() {
         std::os::unix::fs::symlink(day, machine.path("current")).unwrap();
         machine.run(command).well();
     }
-    assert_eq!(admin(machine.fleet, "policy set cluster keep_last=1").well()["expiring"], 2);
+    admin(machine.fleet, "policy set cluster keep_last=1").fails(1, "invalid", &["2 snapshots would expire", "--yes"]);
+    assert_eq!(kept(&machine, "retention"), [true; 3]);
+    assert_eq!(admin(machine.fleet, "policy set cluster keep_last=1 --yes").well()["expiring"], 2);
     assert_eq!(kept(&machine, "retention"), [false, false, true]);
 }
 

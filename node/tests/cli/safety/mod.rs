@@ -2,6 +2,7 @@
 
 pub mod copies;
 pub mod credentials;
+mod defaults;
 pub mod dropped_records;
 pub mod encrypted_keys;
 pub mod escrow;

@@ -135,7 +135,7 @@ fn a_prune_without_now_deletes_nothing_today() {
 
 #[test]
 fn the_policy_expires_snapshots_and_a_pin_keeps_one() {
-    let fleet = Fleet::ready();
+    let fleet = Fleet::ready().with_source(&[]);
     fleet.enroll("a", &fleet.token(&[])).well();
     let made: Vec<String> = (1..=4).map(|seed| back_up(&fleet, "a", seed)).collect();
     admin(&fleet, "snapshot forget --client a --expired --yes").fails(1, "invalid", &["no retention is set"]);
@@ -148,7 +148,7 @@ fn the_policy_expires_snapshots_and_a_pin_keeps_one() {
     assert_eq!(listed(&fleet, "a"), made);
 
     let comes_to = |count: usize| assert!(polls().any(|()| listed(&fleet, "a").len() == count), "not {count}");
-    admin(&fleet, "policy set cluster keep_last=2").well();
+    admin(&fleet, "policy set cluster keep_last=2 --yes").well();
     comes_to(3);
     assert_eq!(ids(fleet.client("a", &["snapshot", "list", "--forgotten"])), made[1..2]);
     admin(&fleet, "policy set cluster keep_last=3").well();
@@ -159,7 +159,7 @@ fn the_policy_expires_snapshots_and_a_pin_keeps_one() {
 #[test]
 #[ignore = "variation"]
 fn retention_keeps_the_newest_intact_snapshot_when_newer_ones_lose_data() {
-    let fleet = Fleet::ready();
+    let fleet = Fleet::ready().with_source(&[]);
     fleet.enroll("a", &fleet.token(&[])).well();
     let mut made = Vec::new();
     let mut own_packs = Vec::new();
@@ -182,7 +182,7 @@ fn retention_keeps_the_newest_intact_snapshot_when_newer_ones_lose_data() {
     damage(2);
     eventually(|| column("state"), |states| *states == ["present", "present", "lacking"]);
     // Holds are off, so that nothing else can keep a snapshot.
-    admin(&fleet, "policy set cluster keep_last=1 retention_holds=off").well();
+    admin(&fleet, "policy set cluster keep_last=1 retention_holds=off --yes").well();
     assert_eq!(eventually(|| column("id"), |ids| ids.len() < 3), made[1..]);
 
     // A snapshot that has expired returns when it becomes the newest intact one.

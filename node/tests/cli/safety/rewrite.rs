@@ -239,7 +239,7 @@ fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
     }
 
     // The next backup continues the series, and its retention counts the replacements.
-    admin(fleet, "policy set client:a --job docs keep_last=1").well();
+    admin(fleet, "policy set client:a --job docs keep_last=1 --yes").well();
     client(fleet, "backup --job docs --tag daily").well();
     let retention = admin(fleet, "snapshot retention a").well();
     let reasons = |replacement: &Value| {
@@ -252,7 +252,7 @@ fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
 #[test]
 #[ignore = "variation"]
 fn forgetting_the_originals_brings_no_expired_snapshot_back() {
-    let fleet = &Fleet::ready();
+    let fleet = &Fleet::ready().with_source(&[]);
     fleet.enroll("a", &fleet.token(&[])).well();
     let source = fleet.path("source");
     put(&source.join("password"), "secret");
@@ -260,7 +260,7 @@ fn forgetting_the_originals_brings_no_expired_snapshot_back() {
         put(&source.join("diary"), day);
         fleet.back_up("a").well();
     }
-    admin(fleet, "policy set client:a keep_last=1 retention_holds=false").well();
+    admin(fleet, "policy set client:a keep_last=1 retention_holds=false --yes").well();
     admin(fleet, "snapshot forget --client a --expired --yes").well();
     assert_eq!(listed(fleet).len(), 1);
 

@@ -516,6 +516,8 @@ fn an_interrupted_rebuild_from_a_copy_continues_at_a_new_address() {
     assert!(rebuilt["missing"].to_string().contains("sheet"), "the sheet names the old address: {rebuilt}");
     let _server = site.start_rebuilt();
     site.run(&format!("reconnect 127.0.0.1:{port}")).well();
+    let admins = site.run("admin list --home new").well();
+    assert_eq!(admins["admins"].as_array().unwrap().len(), 1, "the lost server's key is removed: {admins}");
     site.assert_restores("back", "");
     put_noise_files(&site.path("source"), Noise { mebibytes: 1, seed: 2 });
     site.run("snapshot create").well();

@@ -287,7 +287,7 @@ fn an_admin_previews_and_saves_a_policy_and_manages_tokens() {
     let [keep_was, nice_was] = ["keep_last", "nice"].map(|field| web.digest_of(field));
     // A colleague changes another field while the form is open.
     fleet.set("cluster", &["nice=3"]);
-    let edit = |keep: &str, action: &str| {
+    let edit_at_stake = |keep: &str, action: &str, at_stake: &str| {
         web.post(
             "/policies/edit",
             &[
@@ -296,13 +296,16 @@ fn an_admin_previews_and_saves_a_policy_and_manages_tokens() {
                 ("was.keep_last", &keep_was),
                 ("set.keep_last", keep),
                 ("action", action),
+                ("at_stake", at_stake),
             ],
         )
     };
+    let edit = |keep: &str, action: &str| edit_at_stake(keep, action, "2");
     let settings = || fleet.operator(&["policy", "get", "cluster"]).well()["settings"].to_string();
     edit("many", "preview").is(400, &["keep_last cannot be", "value=\"many\""]);
     let texts = ["Affects 1 machine", "2 snapshots would be forgotten", "nuthatch policy set cluster keep_last=1"];
     edit("1", "preview").is(200, &texts);
+    edit_at_stake("1", "save", "1").is(400, &["2 snapshots would expire", "Preview the change again"]);
     assert!(!settings().contains("keep_last"));
     edit("1", "save").is(303, &[]);
     let saved = settings();

@@ -65,8 +65,9 @@ pub use self::{rebuild::own_folders::finish_own_folders, server::advise_start};
 /// with all keys to print, and ends with the address of the page, which adds the machines.
 ///
 /// Where the systemd units are installed, root gets services that start at boot. Elsewhere the server runs
-/// in the background after those questions, and in the foreground otherwise. The command can be run again after an
-/// interruption, and it refuses a cluster that it did not begin.
+/// in the background after those questions, and a user unit or the crontab starts it at boot. Without questions it
+/// runs in the foreground. The command can be run again after an interruption, and it refuses a cluster that it did not
+/// begin.
 ///
 /// If the storage holds a cluster, a terminal offers to rebuild its server, which needs the recovery sheet and its
 /// passphrase. Scripts give --root-key. The command shows a preview, and refuses while the old server answers. With

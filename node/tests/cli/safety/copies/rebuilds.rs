@@ -21,6 +21,18 @@ impl Sites {
         self.fleet.rooted(&split_line(&line))
     }
 
+    /// Adds a second copy, and returns its node and its location.
+    fn add_near_copy(&self) -> (Node, String) {
+        let config = self.fleet.path("near.toml");
+        let storage = "[storage]\nlisten = \"127.0.0.1:0\"\n";
+        put(&config, &format!("data_dir = {:?}\nroles = [\"storage\"]\n{storage}", self.fleet.path("near")));
+        let near = Node::start(&config, &["serving "]);
+        let credential = self.fleet.file("near/objects/access/credentials");
+        let location = format!("{}/nuthatch/copy --credentials-file {credential}", near.said[0]);
+        self.copy(&format!("add near --endpoint {location}")).well();
+        (near, location)
+    }
+
     /// Stops the orchestrator, so that it can be started again at its address.
     fn stop_orchestrator(&mut self) {
         self.fleet.orchestrator.kill();
@@ -44,13 +56,7 @@ impl Sites {
 #[ignore = "variation"]
 fn a_rebuild_is_rehearsed_and_then_refuses_the_older_copy() {
     let mut sites = Sites::copied();
-    let config = sites.fleet.path("near.toml");
-    let storage = "[storage]\nlisten = \"127.0.0.1:0\"\n";
-    put(&config, &format!("data_dir = {:?}\nroles = [\"storage\"]\n{storage}", sites.fleet.path("near")));
-    let mut near = Node::start(&config, &["serving "]);
-    let credential = sites.fleet.file("near/objects/access/credentials");
-    let near_location = format!("{}/nuthatch/copy --credentials-file {credential}", near.said[0]);
-    sites.copy(&format!("add near --endpoint {near_location}")).well();
+    let (mut near, near_location) = sites.add_near_copy();
     sites.copy("run near").well();
     sites.copy("run far").well();
     let from_far = format!("--endpoint {}", sites.far_location());
@@ -74,10 +80,32 @@ fn a_rebuild_is_rehearsed_and_then_refuses_the_older_copy() {
     assert_eq!(unsure.well()["not_compared"], json!(["near"]));
     assert!(unsure.stdout.contains("rebuild from it instead"), "{unsure:?}");
 
-    let _near = Node::start(&config, &["serving "]);
+    let _near = Node::start(&sites.fleet.path("near.toml"), &["serving "]);
     let rebuilt = sites.rebuild(&format!("{adopt} --endpoint {near_location} --without far --yes")).well();
     assert_eq!(json!([rebuilt["promoted"], rebuilt["snapshots"]]), json!(["near", 2]));
     assert_eq!(sites.copy("list").well()["copies"], json!([]), "a copy that is left out is never swept");
+    sites.assert_restores(2, "");
+}
+
+#[test]
+#[ignore = "variation"]
+fn the_newer_backups_of_a_copy_that_returns_after_a_rebuild_are_listed() {
+    let mut sites = Sites::copied();
+    let (_near, near_location) = sites.add_near_copy();
+    sites.copy("run far").well();
+    sites.far.kill();
+    sites.back_up(2);
+    sites.copy("run near").well();
+    sites.fleet.storage.kill();
+    let adopt = sites.lose_orchestrator();
+    sites.far = Node::start(&sites.fleet.path("far.toml"), &["serving "]);
+    let rebuilt = sites.rebuild(&format!("{adopt} --endpoint {} --without near --yes", sites.far_location()));
+    assert_eq!(rebuilt.well()["snapshots"], 1);
+
+    sites.copy(&format!("add near --adopt --endpoint {near_location}")).well();
+    sites.copy("run near").well();
+    let listed = || admin(&sites.fleet, "snapshot list --client a").well()["snapshots"].as_array().unwrap().len();
+    eventually(listed, |count| *count == 2);
     sites.assert_restores(2, "");
 }
 

@@ -30,7 +30,7 @@ fn commands_wait_for_the_comparison_of_snapshots_or_warn() {
     }
 
     site.proxy.hold(Some(|it| it.is("get", "pack")));
-    site.admin("policy set cluster keep_last=1").well();
+    site.admin("policy set cluster keep_last=1 --yes").well();
     let release = site.spawn("release", &mut site.admin_command("snapshot release-holds a"));
     let stalled = site.admin("snapshot forget --client a --expired --now").well();
     assert!(stalled["warnings"].to_string().contains("not yet compared"), "{stalled}");
