@@ -40,7 +40,7 @@ pub async fn measured_history(
     reads: &ClientReads,
 ) -> Result<RetentionHistory, Failure> {
     let current = current_history(context, client, overrides)?;
-    if !current.needs_measuring() {
+    if !current.needs_measuring() && !current.has_unmeasured_by_hand(&judged_facts(context, &current, reads).await?) {
         return Ok(current);
     }
     let measured = tokio::time::timeout(timeout, Box::pin(extents::measure_new(context, client, reads))).await;

@@ -46,6 +46,14 @@ pub(super) fn steps_by_series(ledger: &Ledger, client: &ClientId) -> Vec<Vec<Mea
 }
 
 impl RetentionHistory {
+    /// Whether a backup by hand stays until it has been measured. Holds ask for that only while they are on.
+    pub fn has_unmeasured_by_hand(&self, signed: &SignedCommits) -> bool {
+        let unmeasured = self.steps_by_series.iter().flatten().filter(|step| step.bytes.is_none());
+        unmeasured
+            .filter(|step| !self.damaged.contains(&step.id))
+            .any(|step| signed.get(&step.id).is_some_and(|facts| facts.is_by_hand))
+    }
+
     /// Adds a reason for each backup by hand that nothing else keeps, and without which a backup would lose most of its
     /// data.
     pub(super) fn keep_unique_backups(

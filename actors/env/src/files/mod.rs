@@ -175,6 +175,15 @@ pub const CHATTR_FLAGS: u32 = 0x4 | 0x400 | 0x8 | 0x1_0000 | 0x4000 | 0x40 | 0x8
 /// The immutable and append-only flags (`i`, `a`), which bind even root.
 pub const IMMUTABLE_FLAGS: u32 = 0x10 | 0x20;
 
+/// What a running virtual machine does with a disk image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GuestUse {
+    /// It only reads it, as it does a backing file.
+    Reads,
+    /// It may write to it.
+    Writes,
+}
+
 /// A file opened for reading, front to back.
 pub trait SourceFile: Any + Send {
     /// Returns the current metadata.
@@ -326,6 +335,10 @@ pub trait Directory: Handle {
     /// too, including the caller, because telling them from writers would lock the writers out.
     fn is_in_use(&self, _name: Name<'_>) -> bool {
         false
+    }
+    /// How a running virtual machine uses the entry that has this metadata, as far as the system shows that.
+    fn guest_use(&self, _name: Name<'_>, _metadata: &Metadata) -> Option<GuestUse> {
+        None
     }
     /// Opens a temporary reflink copy of a regular file, which has the file's attributes and does not change.
     fn clone_file(&self, _name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {

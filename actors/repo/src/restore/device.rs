@@ -72,8 +72,8 @@ impl DeviceRestore {
         let opened = context.run_blocking(move || open_device(&*files, &device_path, trusts_directories)).await;
         let device = opened.map_err(|error| match error.kind() {
             io::ErrorKind::ResourceBusy => refusal(
-                ", because it is mounted or in use. Unmount it and its partitions, and stop any swap, RAID, LVM or \
-                 encryption on it",
+                ", because it is mounted or in use. Unmount it and its partitions, and stop any virtual machine, swap, \
+                 RAID, LVM or encryption on it",
             ),
             _ => refusal("").because(error),
         })?;

@@ -57,15 +57,19 @@ impl ExpiryForecast {
 
             let has_expiry = review.snapshots.items.iter().any(may_expire);
             let present = if has_expiry { review_with(Vec::new()).await } else { None };
-            let due_anyway =
-                present.iter().flat_map(|present| &present.snapshots.items).filter(|snapshot| may_expire(snapshot));
-            let due_anyway: BTreeSet<_> = due_anyway.map(|snapshot| snapshot.record.id).collect();
+            let ids_where = |test: fn(&ReviewedSnapshot) -> bool| -> BTreeSet<_> {
+                let snapshots = present.iter().flat_map(|present| &present.snapshots.items);
+                snapshots.filter(|snapshot| test(snapshot)).map(|snapshot| snapshot.record.id).collect()
+            };
+            let due_now = ids_where(|snapshot| expires(snapshot) || KeepReason::Unmeasured.keeps(snapshot));
+            let due_later = ids_where(may_expire);
 
             totals.clients_checked += 1;
             let counted_before = totals.expiring;
-            for snapshot in review.snapshots.items.iter().filter(|snapshot| !due_anyway.contains(&snapshot.record.id)) {
-                totals.expiring += u64::from(RetentionState::of(snapshot) == RetentionState::Expire);
-                totals.unmeasured += u64::from(is_only_postponed(snapshot));
+            for snapshot in &review.snapshots.items {
+                // A change that ends a hold makes its snapshots expire sooner, so they count.
+                totals.expiring += u64::from(expires(snapshot) && !due_now.contains(&snapshot.record.id));
+                totals.unmeasured += u64::from(is_only_postponed(snapshot) && !due_later.contains(&snapshot.record.id));
             }
             let is_notable = totals.expiring > counted_before || review.hold.is_some();
             if is_notable && totals.reviews.len() < REVIEWS_MAX {
@@ -119,8 +123,12 @@ impl ExpiryForecast {
     }
 }
 
+fn expires(snapshot: &ReviewedSnapshot) -> bool {
+    RetentionState::of(snapshot) == RetentionState::Expire
+}
+
 fn may_expire(snapshot: &ReviewedSnapshot) -> bool {
-    RetentionState::of(snapshot) == RetentionState::Expire || is_only_postponed(snapshot)
+    expires(snapshot) || is_only_postponed(snapshot)
 }
 
 /// Whether no rule keeps a snapshot, so that it expires after a measurement, a pause or an alarm.

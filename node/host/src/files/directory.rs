@@ -295,6 +295,11 @@ impl Directory for HostDirectory {
     }
 
     #[cfg(target_os = "linux")]
+    fn guest_use(&self, name: Name<'_>, metadata: &Metadata) -> Option<::env::files::GuestUse> {
+        super::guest_locks::use_at(self.0.descriptor().ok()?.fd(), name, metadata)
+    }
+
+    #[cfg(target_os = "linux")]
     fn clone_file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         let parent = self.0.descriptor()?;
         Ok(Box::new(super::reflink::ReflinkCopy::new(parent.fd(), name)?))

@@ -12,6 +12,8 @@ mod creation_check;
 mod descriptors;
 mod directory;
 #[cfg(target_os = "linux")]
+mod guest_locks;
+#[cfg(target_os = "linux")]
 mod handle;
 #[cfg(target_os = "linux")]
 pub(crate) mod in_root;

@@ -133,6 +133,8 @@ fn everything_is_killed_once_during_one_backup() {
 #[test]
 fn a_second_backup_is_refused_waits_or_takes_over() {
     let fleet = Fleet::ready();
+    // A backup that may take a file system snapshot waits for the storage before it asks for a lease.
+    fleet.set("cluster", &["fs_snapshot=off"]);
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");
     for number in 0..2 {

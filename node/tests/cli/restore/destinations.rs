@@ -34,13 +34,13 @@ pub(super) fn enrolled() -> Fleet {
 }
 
 /// A loop device with a node of its own in the fleet's directory, so that no test writes to `/dev`.
-struct Device {
-    system_path: String,
-    node: String,
+pub(super) struct Device {
+    pub(super) system_path: String,
+    pub(super) node: String,
 }
 
 impl Device {
-    fn new(fleet: &Fleet, name: &str, content: &[u8]) -> Self {
+    pub(super) fn new(fleet: &Fleet, name: &str, content: &[u8]) -> Self {
         let backing = fleet.file(&format!("{name}.raw"));
         fs::write(&backing, content).unwrap();
         let device = Self { system_path: tool("losetup", &["--find", "--show", &backing]), node: fleet.file(name) };
@@ -48,7 +48,7 @@ impl Device {
         device
     }
 
-    fn holds(&self, expected: &[u8]) -> bool {
+    pub(super) fn holds(&self, expected: &[u8]) -> bool {
         let is_device = fs::symlink_metadata(&self.node).unwrap().file_type().is_block_device();
         is_device && fs::read(&self.node).unwrap() == expected
     }

@@ -8,6 +8,8 @@ mod drawn_rollbacks;
 mod everyday;
 pub mod file_types;
 pub mod finding;
+#[cfg(target_os = "linux")]
+mod guest_disks;
 pub mod job_snapshots;
 mod moment_model;
 mod moments;

@@ -196,7 +196,8 @@ fn a_target_may_hold_other_files_but_none_that_collides(fleet: &Fleet) {
     put(&fleet.path("open/mine"), "mine\n");
     chmod(&fleet.path("open"), 0o755);
     let exposed = restore(fleet, "source/sub", "open", &[]);
-    assert!(exposed.code == 0 && exposed.stderr.contains("other users may be able to read"), "{exposed:?}");
+    assert!(exposed.well()["notes"].to_string().contains("only their owners can reach"), "{exposed:?}");
+    assert_eq!(mode(&fleet.path("open/inner")) & 0o077, 0);
     // Only the selected names count.
     assert_eq!(restore(fleet, "source", "x", &["--path", "top"]).well()["files"], 1);
 }

@@ -38,6 +38,13 @@ fn back_up(fleet: &Fleet, client: &str, seed: u64) -> String {
     fleet.back_up(client).well()["snapshot"].as_str().unwrap().to_owned()
 }
 
+/// The same by the policy, whose snapshots expire although the next one lacks most of their data.
+fn back_up_by_policy(fleet: &Fleet, seed: u64) -> String {
+    put_changing_files(fleet, seed);
+    put_small_files(&fleet.path("source/lasting"), 200);
+    fleet.client("a", &["backup"]).well()["snapshot"].as_str().unwrap().to_owned()
+}
+
 fn ids(done: Done) -> Vec<String> {
     let listed = done.well();
     listed["snapshots"].as_array().unwrap().iter().map(|it| it["id"].as_str().unwrap().to_owned()).collect()
@@ -137,7 +144,7 @@ fn a_prune_without_now_deletes_nothing_today() {
 fn the_policy_expires_snapshots_and_a_pin_keeps_one() {
     let fleet = Fleet::ready().with_source(&[]);
     fleet.enroll("a", &fleet.token(&[])).well();
-    let made: Vec<String> = (1..=4).map(|seed| back_up(&fleet, "a", seed)).collect();
+    let made: Vec<String> = (1..=4).map(|seed| back_up_by_policy(&fleet, seed)).collect();
     admin(&fleet, "snapshot forget --client a --expired --yes").fails(1, "invalid", &["no retention is set"]);
     admin(&fleet, &format!("snapshot pin --client a {}", made[0])).well();
     let preview = admin(&fleet, "snapshot retention a keep_last=2").well();
@@ -165,7 +172,7 @@ fn retention_keeps_the_newest_intact_snapshot_when_newer_ones_lose_data() {
     let mut own_packs = Vec::new();
     for seed in 1..=3 {
         let earlier = objects(&fleet, "/pack/");
-        made.push(back_up(&fleet, "a", seed));
+        made.push(back_up_by_policy(&fleet, seed));
         let added = objects(&fleet, "/pack/").into_iter().filter(|pack| !earlier.contains(pack));
         own_packs.push(added.max_by_key(|pack| fs::metadata(pack).unwrap().len()).unwrap());
     }

@@ -258,7 +258,7 @@ fn forgetting_the_originals_brings_no_expired_snapshot_back() {
     put(&source.join("password"), "secret");
     for day in ["one", "two"] {
         put(&source.join("diary"), day);
-        fleet.back_up("a").well();
+        client(fleet, "backup").well();
     }
     admin(fleet, "policy set client:a keep_last=1 retention_holds=false --yes").well();
     admin(fleet, "snapshot forget --client a --expired --yes").well();

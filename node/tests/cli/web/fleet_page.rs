@@ -280,9 +280,10 @@ fn an_admin_previews_and_saves_a_policy_and_manages_tokens() {
     web.post("/tokens/revoke", &[("token", &id)]).is(303, &[]);
     assert_eq!(fleet.operator(&["token", "list"]).well()["tokens"][0]["state"], "revoked");
 
+    fleet.set("client:a", &[&format!("sources={}", fleet.file("source"))]);
     for number in 0..3 {
         put(&fleet.path("source/note"), &number.to_string());
-        fleet.back_up("a").well();
+        fleet.client("a", &["backup"]).well();
     }
     let [keep_was, nice_was] = ["keep_last", "nice"].map(|field| web.digest_of(field));
     // A colleague changes another field while the form is open.

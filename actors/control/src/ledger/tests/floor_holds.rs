@@ -46,13 +46,18 @@ fn sizes(megabytes: &[u64]) -> impl Iterator<Item = Extent> {
     megabytes.iter().map(|megabytes| extent(*megabytes, &[]))
 }
 
+/// The held snapshots. The reason of an old alarm may name another of its losses once records are dropped.
+fn held_sequences(machine: &Machine) -> Vec<u64> {
+    held(machine).into_keys().collect()
+}
+
 /// Purges and drops as a weekly prune does, and checks that the holds stay the same.
 fn prune(machine: &mut Machine) -> Vec<u64> {
     machine.publish();
     machine.purge();
-    let before = held(machine);
+    let before = held_sequences(machine);
     let left = machine.drop_planned();
-    assert_eq!(held(machine), before);
+    assert_eq!(held_sequences(machine), before);
     left
 }
 
@@ -223,7 +228,7 @@ proptest! {
                 prune(&mut dropping.machine);
                 keeping.machine.purge();
             }
-            prop_assert_eq!(held(&dropping.machine), held(&keeping.machine), "backup {}", number);
+            prop_assert_eq!(held_sequences(&dropping.machine), held_sequences(&keeping.machine), "backup {}", number);
             prop_assert_eq!(dropping.kept(), keeping.kept(), "backup {}", number);
         }
         prop_assert!(twins[0].machine.ledger.series_summary(&client(0), &repository(1), &series_id(1)).is_some());

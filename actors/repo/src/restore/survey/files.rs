@@ -2,7 +2,7 @@
 
 use std::io;
 
-use env::files::{Kind, Metadata};
+use env::files::{GuestUse, Kind, Metadata};
 use protocol::path::{Path, PathBuf};
 
 use super::{DestinationState, DirectoryState, SurveyFrame, TargetSurvey};
@@ -21,6 +21,7 @@ use crate::restore::{
 const PAGE_BYTES: u64 = 4096;
 const MAY_BE_TRUNCATED: &str = "it is kept, but it is shorter than in the snapshot although it has the same modification time; \
                           if a power failure has cut it, delete it and restore it again";
+const USED_BY_GUEST: &str = "a running virtual machine uses it: shut that down, or restore the image elsewhere";
 
 /// The fate of an existing entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -156,6 +157,13 @@ impl TargetSurvey {
         if fate == ExistingFate::Kept {
             self.record_kept(&destination.path, part.file_len);
             return Ok(None);
+        }
+        // The guest would go on with the replaced file, and lose all that it writes. An unchanged backing file is no risk.
+        let is_unchanged = (existing.len, existing.mtime) == (part.file_len, part.attributes.mtime);
+        match destination.directory.guest_use(destination.name()?, &existing) {
+            Some(GuestUse::Reads) if is_unchanged => {}
+            Some(_) => return Err(io::Error::new(io::ErrorKind::ResourceBusy, USED_BY_GUEST)),
+            None => {}
         }
         // A file that may need no replacement is compared as usual. Only its own lock forbids new attributes.
         if let Err(locked) = self.require_unlocked(Some(&existing), &part.attributes) {

@@ -91,17 +91,19 @@ fn a_rebuild_is_rehearsed_and_then_refuses_the_older_copy() {
 #[ignore = "variation"]
 fn the_newer_backups_of_a_copy_that_returns_after_a_rebuild_are_listed() {
     let mut sites = Sites::copied();
-    let (_near, near_location) = sites.add_near_copy();
+    let (mut near, near_location) = sites.add_near_copy();
     sites.copy("run far").well();
     sites.far.kill();
     sites.back_up(2);
     sites.copy("run near").well();
+    near.kill();
     sites.fleet.storage.kill();
     let adopt = sites.lose_orchestrator();
     sites.far = Node::start(&sites.fleet.path("far.toml"), &["serving "]);
-    let rebuilt = sites.rebuild(&format!("{adopt} --endpoint {} --without near --yes", sites.far_location()));
+    let rebuilt = sites.rebuild(&format!("{adopt} --endpoint {} --yes", sites.far_location()));
     assert_eq!(rebuilt.well()["snapshots"], 1);
 
+    let _near = Node::start(&sites.fleet.path("near.toml"), &["serving "]);
     sites.copy(&format!("add near --adopt --endpoint {near_location}")).well();
     sites.copy("run near").well();
     let listed = || admin(&sites.fleet, "snapshot list --client a").well()["snapshots"].as_array().unwrap().len();

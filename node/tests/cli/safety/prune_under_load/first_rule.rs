@@ -20,7 +20,8 @@ fn delay_pack_reads(request: &Request) -> bool {
 fn commands_wait_for_the_comparison_of_snapshots_or_warn() {
     let site = Site::with_orchestrators(1);
     let mut machine = Machine::enroll(&site, "a", None);
-    for number in 0..8 {
+    // A backup by hand expires only while the changes add up to less than half of it.
+    for number in 0..2 * SNAPSHOTS {
         let file = format!("lasting-{number}");
         machine.write(&file, &file);
     }

@@ -44,8 +44,12 @@ impl DeletionPlanner {
             && (rules.source.is_some() && !leads_to_source && !self.scope.may_keep_existing)
             && [verdict, self.scope.selector.evaluate(&relative, !is_dir, rules.is_included).0]
                 == [SelectionVerdict::Selected; 2];
-        frame.may_hinder_restore |=
-            is_stored && entry.is_some() != is_dir || cached.locks != 0 && verdict != SelectionVerdict::Excluded;
+        let may_change = verdict != SelectionVerdict::Excluded;
+        // Opening a file that is a mount of its own might hang.
+        let is_guest_disk =
+            may_change && cached.device == rules.device && frame.directory.guest_use(valid_name, &cached).is_some();
+        frame.may_hinder_restore |= is_stored && entry.is_some() != is_dir || cached.locks != 0 && may_change;
+        frame.may_hinder_restore |= is_guest_disk;
         let aside = destination::replaced_path(&relative);
         if is_obstacle && !frame.names.contains(aside.file_name().unwrap_or_default()) {
             entry = None;
@@ -70,6 +74,8 @@ impl DeletionPlanner {
                 Some("the backup excluded it or could not read it")
             } else if metadata.locks != 0 {
                 Some("it is locked")
+            } else if is_guest_disk {
+                Some("a running virtual machine uses it")
             } else if self.scope.backup_rules.is_too_large(&path, &metadata) {
                 Some("it exceeds the backup's size limit")
             } else if self.is_journal_of_kept_database(frame, &relative) {
