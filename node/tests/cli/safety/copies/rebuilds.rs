@@ -106,7 +106,7 @@ fn the_newer_backups_of_a_copy_that_returns_after_a_rebuild_are_listed() {
     let _near = Node::start(&sites.fleet.path("near.toml"), &["serving "]);
     sites.copy(&format!("add near --adopt --endpoint {near_location}")).well();
     sites.copy("run near").well();
-    let listed = || admin(&sites.fleet, "snapshot list --client a").well()["snapshots"].as_array().unwrap().len();
+    let listed = || sites.fleet.client("a", &["snapshot", "list"]).well()["snapshots"].as_array().unwrap().len();
     eventually(listed, |count| *count == 2);
     sites.assert_restores(2, "");
 }
