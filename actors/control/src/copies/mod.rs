@@ -15,7 +15,6 @@ mod holdings_tests;
 mod listing;
 mod old_commits;
 pub mod refill;
-pub mod returned;
 mod schedule;
 #[cfg(test)]
 mod sweep_tests;

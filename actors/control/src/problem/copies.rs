@@ -14,7 +14,7 @@ use crate::{
         self, Cure,
         sentences::{self, OutageCause},
     },
-    copies::returned,
+    snapshots::returned,
     units::duration_text,
 };
 

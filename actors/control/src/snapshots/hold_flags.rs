@@ -2,9 +2,9 @@
 
 use protocol::{ids::ClientId, replicated::SnapshotRecord};
 
+use super::returned;
 use crate::{
     Ledger, RecordSet,
-    copies::returned,
     retention::{Alarm, ClientHolds, HoldReleases, KeepReason},
 };
 

@@ -14,6 +14,7 @@ mod hold_flags;
 mod jobs;
 mod moment;
 mod relisting;
+pub mod returned;
 mod select;
 mod state;
 mod statistics;

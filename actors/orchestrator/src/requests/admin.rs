@@ -146,7 +146,7 @@ fn has_returned_backups(records: &RecordSet, ledger: &Ledger, status: &wire::Cli
     let storages = copies::location_statuses(records, ledger);
     let mut all =
         storages.iter().flat_map(|storage| &storage.copies).filter_map(|copy| copy.state.returned_backups.as_ref());
-    all.any(|backups| copies::returned::may_be_newest_of(backups, &status.enrollment.name, status.newest))
+    all.any(|backups| control::snapshots::returned::may_be_newest_of(backups, &status.enrollment.name, status.newest))
 }
 
 pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<wire::Page<wire::TokenStatus>, Failure> {

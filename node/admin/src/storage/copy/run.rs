@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use control::copies::{is_incomplete, returned};
+use control::{copies::is_incomplete, snapshots::returned};
 use node_host::{human, text::escape_controls};
 use node_session::{
     command,
