@@ -166,7 +166,8 @@ fn unrelated_destination_is_no_error_and_stops_a_deletion_in_advance() {
     restore(&["--delete", "--yes"]).fails(1, "invalid", &["Nothing was changed", "owner 0:0 and the mode 700"]);
     assert!(!fleet.path("out/file").exists());
     let done = restore(&[]);
-    assert!(done.code == 0 && done.stderr.contains("other users may be able to read"), "{done:?}");
+    assert!(done.code == 0 && done.stdout.contains("only their owners can reach"), "{done:?}");
+    assert_eq!(fs::metadata(fleet.path("out/file")).unwrap().mode() & 0o077, 0);
     assert_eq!(fs::metadata(&out).unwrap().mode() & 0o777, 0o755);
 
     tool("chmod", &["700", &out]);
@@ -176,7 +177,7 @@ fn unrelated_destination_is_no_error_and_stops_a_deletion_in_advance() {
 
 #[test]
 #[ignore = "needs root"]
-fn destination_that_admits_another_group_is_warned_of() {
+fn destination_that_admits_another_group_gets_private_files() {
     let fleet = enrolled();
     put(&fleet.path("source/file"), "stored");
     put(&fleet.path("out/mine"), "mine");
@@ -188,6 +189,8 @@ fn destination_that_admits_another_group_is_warned_of() {
         fleet.back_up("a").well();
         chown(&out, None, Some(group)).unwrap();
         let done = fleet.client("a", &["restore", &format!("latest:{source}"), &out, "--overwrite", "never"]);
-        assert_eq!((done.code, done.stderr.contains("other users may be able to read")), (0, is_exposed), "{done:?}");
+        let is_private = fs::metadata(fleet.path("out/file")).unwrap().mode() & 0o040 == 0;
+        assert_eq!((done.code, is_private), (0, is_exposed), "{done:?}");
+        fs::remove_file(fleet.path("out/file")).unwrap();
     }
 }

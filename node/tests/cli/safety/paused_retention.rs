@@ -48,7 +48,7 @@ fn admin_with_test_clock(fleet: &Fleet, line: &str) -> Done {
 fn expire_snapshot(fleet: &Fleet, client: &str) -> String {
     let [older, _] = ["one", "three"].map(|text| {
         put(&fleet.path("source/diary"), text);
-        fleet.back_up(client).well()["snapshot"].as_str().unwrap().to_owned()
+        fleet.client(client, &["backup"]).well()["snapshot"].as_str().unwrap().to_owned()
     });
     let forgotten = || fleet.client(client, &["snapshot", "list", "--forgotten"]).well();
     eventually(forgotten, |listed| listed["snapshots"][0]["id"] == older.as_str());
@@ -58,8 +58,7 @@ fn expire_snapshot(fleet: &Fleet, client: &str) -> String {
 #[test]
 #[ignore = "needs libfaketime"]
 fn prune_purges_no_expired_snapshot_while_retention_is_paused() {
-    let mut fleet = Fleet::ready();
-    fleet.set("cluster", &["keep_last=1", "retention_holds=false"]);
+    let mut fleet = Fleet::ready().with_source(&["schedule=manual", "keep_last=1", "retention_holds=false"]);
     let token = fleet.token(&["--uses", "2"]);
     fleet.enroll("rekeyed", &token).well();
     let of_rekeyed = expire_snapshot(&fleet, "rekeyed");

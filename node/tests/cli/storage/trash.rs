@@ -235,6 +235,8 @@ async fn full_storage_refuses_backups_but_accepts_the_writes_of_pruning() {
     const MIB: usize = 1 << 20;
     let (fleet, _disk) = fleet_on_small_disk();
     put(&fleet.path("source/file"), "content\n");
+    // The backup must try its upload, so that the storage does not go on waiting for room for the oversized pack.
+    fleet.set("cluster", &["fs_snapshot=off"]);
 
     // The reserve is 2 MiB, and a pack may not reach into it.
     let store = built_in(&fleet);

@@ -139,8 +139,9 @@ impl TargetSurvey {
             }
         };
 
+        let is_dry_run = self.report_if_dry_run(action, path);
         match destination {
-            Some(destination) if !self.report_if_dry_run(action, path) => {
+            Some(destination) if !is_dry_run => {
                 let created = destination
                     .directory
                     .create_dir(destination.name()?)
