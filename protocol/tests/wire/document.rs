@@ -86,7 +86,7 @@ fn declarations(source: &str) -> Vec<String> {
     let mut open: Option<Vec<String>> = None;
     for line in source.lines() {
         let line = line.split("//").next().unwrap_or_default().trim_end();
-        let bare = line.trim_start().replace("pub(crate) ", "").replace("pub ", "");
+        let bare = line.trim_start().replace("pub(crate) ", "").replace("pub ", "").replace("super::", "");
         if let Some(declaration) = &mut open {
             if let Some(tag) = bare.strip_prefix("#[tag(") {
                 declaration.push(format!("#[tag({})]", tag.split([',', ')']).next().unwrap_or_default()));

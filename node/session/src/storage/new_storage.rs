@@ -123,8 +123,12 @@ impl NewStorage {
             unerased = session.operator.listed_originals(existing.repository).await?;
         }
         let storage = session.operator.add_storage(self.storage, &self.credential, expect).await?;
-        if existing.is_none() {
-            probe::schedule_reading_of_disk(session, &mut storage.primary(), &self.credential).await?;
+        // A storage can be added without a quorum, but its settings need one.
+        if existing.is_none()
+            && probe::schedule_reading_of_disk(session, &mut storage.primary(), &self.credential).await.is_err()
+        {
+            let retry = crate::command!("nuthatch storage copy set NAME --read-every 30d");
+            tracing::warn!("the storage is added, but its monthly reading is not scheduled; run {retry}");
         }
         session.operator.finish_relisting(&relistings).await?;
         findings.extend(probe::role_findings(session, &storage).await);

@@ -283,7 +283,7 @@ fn a_script_names_the_server_and_pipes_the_words() {
 
 #[test]
 #[ignore = "needs root and libfaketime"]
-fn a_newer_disk_stops_the_rebuild_if_it_is_mounted_and_warns_a_recovery_if_it_returns_later() {
+fn a_newer_disk_stops_the_rebuild_if_it_is_mounted_and_is_recovered_from_if_it_returns_later() {
     let mut home = Household::new();
     let server = NewServer::after_fire(&mut home, AWAY_DISK);
     home.server_with(HOME_DISK).sh("cp -a /mnt/usb /root/newer && mkdir /mnt/other");
@@ -308,10 +308,9 @@ fn a_newer_disk_stops_the_rebuild_if_it_is_mounted_and_warns_a_recovery_if_it_re
     fs::write(spare.path("/line"), token).unwrap();
     let recover = format!("echo {} | nuthatch recover --token-file /line --to /back --yes", home.words);
     let recovered = spare.run(&recover);
-    assert!(recovered.code == 0 && recovered.stderr.contains("may have newer backups"), "{recovered:?}");
+    assert!(recovered.code == 0 && !recovered.stderr.contains("may have newer backups"), "{recovered:?}");
 
-    assert!(recovered.stderr.contains("snapshots --kit-file FILE --from-storage LOCATION"), "{recovered:?}");
     let list = format!("echo {} | nuthatch snapshots --kit-file - --from-storage /mnt/usb --client desk", home.words);
     let stored = home.server_with(HOME_DISK).run(&format!("{list} --json")).well();
-    assert!(stored["snapshots"].as_array().unwrap().len() > snapshot_ids(&spare).len(), "{stored}");
+    assert_eq!(stored["snapshots"].as_array().unwrap().len(), snapshot_ids(&spare).len(), "{stored}");
 }

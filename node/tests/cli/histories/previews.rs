@@ -142,7 +142,7 @@ impl Household {
             return Rule::CommandSucceeds.broken(format!("the preview exits with {}, and has no effects", done.code));
         }
         self.shell.comment(&format!("the preview: {preview}"));
-        let saved = json(&self.shell.succeed(ADMIN, &line)?);
+        let saved = json(&self.shell.succeed(ADMIN, &format!("{line} --yes"))?);
         let after = self.observe()?;
 
         // A command that is repeated after a kill may find its change saved.

@@ -83,8 +83,8 @@ fn assert_good_state_outlasts_prunes(home: &mut Household, time: &str) {
     let server = home.machine("server");
     let oldest = snapshots_of_desk(home)[0]["id"].as_str().unwrap().to_owned();
     let rules = "keep_last=1 keep_within=none keep_daily=0 keep_weekly=0 keep_monthly=0 keep_yearly=0";
-    server.json(&format!("policy set client:desk {rules}"));
-    server.json("policy set client:desk --job work keep_within=none keep_last=1");
+    server.json(&format!("policy set client:desk {rules} --yes"));
+    server.json("policy set client:desk --job work keep_within=none keep_last=1 --yes");
     // Retention pauses for 30 days after a recovery, and that counts only days on which the cluster does something.
     for day in 1..=60 {
         home.pass_days(1);

@@ -141,7 +141,8 @@ pub async fn back_up_in_job<S>(
     let request = BackupRequest {
         job,
         sources: vec![PathBuf::from(tree::SOURCE)],
-        rules: BackupRules::default(),
+        // These are the sources of a policy, because backups by hand need not expire.
+        rules: BackupRules { series_names: Some(vec![PathBuf::from(tree::SOURCE)]), ..BackupRules::default() },
         stream: None,
         host: "client".into(),
         description: String::new(),
