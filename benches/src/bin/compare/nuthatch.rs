@@ -276,8 +276,14 @@ impl Contender for Nuthatch {
 
     fn forget_and_prune(&self) -> Vec<Command> {
         let max_unused = MAX_UNUSED.to_string();
+        let mut set_retention = self.operator_command(&["policy", "set", "cluster", &format!("keep_last={KEPT}")]);
+        // An earlier release may neither need nor know this option.
+        let help = Command::new(&self.program).args(["policy", "set", "--help"]).output();
+        if help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--yes")) {
+            set_retention.arg("--yes");
+        }
         vec![
-            self.operator_command(&["policy", "set", "cluster", &format!("keep_last={KEPT}")]),
+            set_retention,
             self.operator_command(&["snapshot", "forget", "--all-clients", "--expired", "--now", "--yes"]),
             self.operator_command(&["storage", "prune", "--now", "--irreversible", "--max-unused", &max_unused]),
         ]

@@ -50,7 +50,7 @@ impl Stage {
     pub async fn start_retention(&self, backups: Vec<Backup>) -> Result<(), BenchError> {
         // The cluster version rises during the backups, and the policy must not expire anything before it has holds.
         self.site.await_ready().await?;
-        self.site.run(&["policy", "set", "cluster", &format!("keep_last={KEPT}")]).await?;
+        self.site.run(&["policy", "set", "cluster", &format!("keep_last={KEPT}"), "--yes"]).await?;
         let mut progress = Progress::new(&self.site)?;
         progress.add(backups);
         progress.await_all(self.site.timeout).await

@@ -161,7 +161,7 @@ impl Machine {
     /// Runs the weekly jobs: a prune of the week's oldest snapshots, the mark of an integrity check, and a copy's sweep.
     fn pass_week(&mut self) -> Result<(), BenchError> {
         let commands = vec![
-            self.admin(&["policy", "set", "cluster", &format!("keep_last={}", BACKUPS - DAYS_IN_WEEK)])?,
+            self.admin(&["policy", "set", "cluster", &format!("keep_last={}", BACKUPS - DAYS_IN_WEEK), "--yes"])?,
             self.admin(&["snapshot", "forget", "--all-clients", "--expired", "--now", "--yes"])?,
             self.admin(&["storage", "prune", "--now", "--irreversible"])?,
         ];
