@@ -147,7 +147,9 @@ impl SnapshotNames {
         for caution in selection.cautions.iter().filter(|caution| caution.is_incomplete()) {
             session.cautions.show(caution);
         }
-        if state.layers.len() > 1 {
+        // One snapshot of another job may be the whole state.
+        let linked = self.latest.and_then(|position| self.listing.get(position)).map(|listed| listed.record.id);
+        if state.layers.iter().any(|layer| Some(layer.record.id) != linked) {
             let name = Vec::from_iter(state.layers.iter().map(|layer| layer.record.id.short())).join("+");
             // A name has at most 255 bytes.
             let name = if name.len() > 255 { blake3::hash(name.as_bytes()).to_string() + "+" } else { name };
