@@ -128,6 +128,7 @@ fn branches() -> Vec<Branch> {
 
 fn manifest() -> Manifest {
     Manifest {
+        disk_doubts: Vec::new(),
         host: "nest".into(),
         paths: vec![Blob(b"/home/u\xff".to_vec())],
         started: UnixMillis(1_800_000_000_000),

@@ -8,6 +8,7 @@ use protocol::path::{Path, PathBuf};
 use crate::{
     Disk, Files,
     fs_snapshot::{FsSnapshotScope, Snapshots},
+    guests::{BootOutcome, GuestScope, StoredGuest},
 };
 
 /// The memory of a machine that does not report it. Every supported version of Windows and macOS needs this much.
@@ -63,6 +64,17 @@ pub trait Host: Send + Sync {
     /// returns the files that one walk must read. Blocks.
     fn begin_online_copies(&self, scope: &OnlineCopyScope<'_>) -> Arc<dyn Files> {
         scope.files.clone()
+    }
+    /// Adds the guests that the scope names, or whose images it has, to the files of one walk. No guest is touched before
+    /// one of its disks is opened. Blocks.
+    fn add_guests(&self, scope: &GuestScope<'_>) -> Arc<dyn Files> {
+        scope.files.clone()
+    }
+    /// Ends the jobs that dead processes have left in guests. Blocks.
+    fn release_guests(&self) {}
+    /// Starts a throwaway copy of a guest, waits for its agent, and removes the copy.
+    async fn try_boot(&self, _guest: StoredGuest) -> BootOutcome {
+        BootOutcome::NotStarted("this system cannot run guests".into())
     }
     /// Describes the disks in a file, for a backup whose sources include the root directory. The error is a warning for
     /// the user. Blocks.

@@ -16,6 +16,7 @@ pub mod disk;
 pub mod files;
 pub mod fs_snapshot;
 pub mod future;
+pub mod guests;
 pub mod host;
 pub mod installer;
 pub mod local;

@@ -39,7 +39,7 @@
 //!   and `resume` keeps checkpoints and uncommitted packs.
 //! - `import` feeds another program's entries into a backup, `fs_snapshot` redirects a backup's reads into file system
 //!   snapshots, `shortfall` accounts for the data that it has not read, and `torn_paths` for what it has stored torn.
-//!   `online_copies` has the host copy running databases.
+//!   `online_copies` has the host copy running databases and guests.
 //!
 //! ## Inside `restore`
 //!
@@ -94,8 +94,8 @@ pub use backup::{
     BackupCheckpoint, BackupOutcome, BackupRules, BackupRun, BackupStream, DefaultExclusions, DryRunEntry,
     DryRunListener, DryRunOutcome, EntrySource, FsSnapshotFiles, FsSnapshotPlan, ImportEntry, ImportKind,
     ImportMetadata, ImportOrigin, NoPackJournal, PackJournal, ProtectedDirs, SET_ASIDE_SUFFIX, SkeletonShape,
-    StoredPack, SuspendedSizeEstimate, UnreadDataCounts, backup, begin_online_copies, dry_run, estimate_size,
-    from_kopia_pattern, is_unnamed_snapshot, measure_size,
+    StoredPack, SuspendedSizeEstimate, UnreadDataCounts, add_guests, backup, begin_online_copies, dry_run,
+    estimate_size, from_kopia_pattern, is_unnamed_snapshot, measure_size,
 };
 pub use chunker::ChunkCutter;
 pub use contains::{PathSearch, search_path};

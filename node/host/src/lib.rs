@@ -5,7 +5,7 @@
 //! - Most modules implement one trait for each system. They include file system snapshots (`fs_snapshot`), shadow
 //!   copies (`shadow_copy`), the files of a container's host, and WebSocket tunnels (`tunnel`).
 //! - `disk_layout` makes the script that recreates a disk layout, and `built_in_hooks` has the built-in hooks.
-//! - `host/databases` makes consistent copies of running database servers.
+//! - `host/databases` makes consistent copies of running database servers, and `guests` of libvirt's guests.
 //! - `notify` delivers alerts, and `proxy` is the support for an HTTP proxy.
 //! - `secrets` encrypts key files with a passphrase, below all code that reads or writes them.
 //! - `text` and `human` escape and format text.
@@ -26,6 +26,8 @@ mod dns;
 #[cfg(unix)]
 mod files;
 mod fs_snapshot;
+#[cfg(target_os = "linux")]
+pub mod guests;
 mod hooks;
 mod host;
 mod http_client;

@@ -12,6 +12,7 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["setup"], "Run it on a Linux server, and then run `nuthatch enroll` here."),
     (&["demo"], "`nuthatch self-test` tries a backup and a restore here, without a server."),
     (&["mount"], "Browse snapshots with `nuthatch web`."),
+    (&["boot"], "Run it on a Linux host with libvirt."),
     (&["import"], "Import on an enrolled Linux machine, or restore the old backup here and back it up."),
     (&["hook"], "Put a hook of your own into the directory that `nuthatch --help` names."),
     (&["node", "vouch"], ON_SERVER),

@@ -16,6 +16,7 @@ use crate::{
     crypto::siv,
     format::{
         chunk::PayloadCodec,
+        guest::DiskDoubt,
         keys,
         node::{ChunkPositions, NodeNeeds, PositionedRef, ReferenceResolver},
         platform::NotStoredCounts,
@@ -105,6 +106,9 @@ pub struct Manifest {
     /// The snapshot that this one claims to replace, if it was rewritten.
     #[tag(66)]
     pub original: Option<RewriteOriginal>,
+    /// The latest doubts about the guests' disks in earlier snapshots of the series.
+    #[tag(140)]
+    pub disk_doubts: Vec<DiskDoubt>,
     /// The other extensions.
     pub more: Extensions,
 }

@@ -12,6 +12,7 @@ pub mod content;
 pub mod deleted;
 pub mod escrow;
 pub mod filter;
+pub mod guest;
 pub mod index;
 pub mod keys;
 pub mod kit;

@@ -5,6 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
+    guest::DISK_TAG,
     manifest::Manifest,
     tree::{Entry, KEPT_FROM_TAG},
 };
@@ -15,7 +16,7 @@ const MACOS_TAG: u32 = 6;
 const USN_TAG: u32 = 30;
 const CLOUD_ONLY_TAG: u32 = 32;
 /// The extensions with which an entry may be reused from the parent snapshot.
-pub(super) const ENTRY_TAGS: [u32; 4] = [WINDOWS_TAG, MACOS_TAG, USN_TAG, KEPT_FROM_TAG];
+pub(super) const ENTRY_TAGS: [u32; 5] = [WINDOWS_TAG, MACOS_TAG, USN_TAG, KEPT_FROM_TAG, DISK_TAG];
 
 /// The Windows attributes that are stored and restored: read-only, hidden, system and not indexed.
 pub const WINDOWS_FLAGS: u32 = 0x1 | 0x2 | 0x4 | 0x2000;

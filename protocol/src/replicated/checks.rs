@@ -10,6 +10,31 @@ use crate::{limits, time::UnixMillis, wire::ClientStatus};
 impl Cause {
     /// A check has restored a file correctly, and the original differs from it although its timestamps are unchanged.
     pub const ORIGINAL_DIFFERS: Self = Self(50);
+    /// A check has started a guest from its intact backup, and the guest has not come up.
+    pub const GUEST_NOT_BOOTED: Self = Self(51);
+}
+
+/// The results of the checks that have started one guest from its backups.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuestBoot {
+    /// The name of the guest.
+    pub guest: String,
+    /// The time of the last check that took its turn.
+    pub tried_at: Option<UnixMillis>,
+    /// The last time at which its agent answered.
+    pub booted_at: Option<UnixMillis>,
+    /// Whether the last attempt failed, although the guest was expected to answer.
+    pub has_failed: bool,
+}
+
+impl GuestBoot {
+    /// The most guests in a client's report.
+    pub const REPORTED_MAX: usize = 100;
+
+    /// Whether its name is fit for a report.
+    pub fn is_reportable(&self) -> bool {
+        is_location_name(&self.guest)
+    }
 }
 
 /// A check that found nothing wrong with the stored data.
@@ -94,6 +119,11 @@ impl ClientReport {
         self
     }
 
+    /// The guests in its backups, with the results of their boots.
+    pub fn guest_boots(&self) -> Vec<GuestBoot> {
+        self.claimed_boots.iter().filter(|boot| boot.is_reportable()).take(GuestBoot::REPORTED_MAX).cloned().collect()
+    }
+
     /// The name of a copy whose last check has found damage.
     pub fn damaged_copy(&self) -> Option<String> {
         self.claimed_damaged_copy.clone().filter(|name| is_location_name(name))
@@ -104,6 +134,12 @@ impl ClientStatus {
     /// The client's last passed check of each location, newest first.
     pub fn passed_checks(&self) -> Vec<PassedCheck> {
         self.kept_checks.clone().unwrap_or_default()
+    }
+
+    /// The guests in the client's backups, with the results of their boots.
+    pub fn guest_boots(&self) -> Vec<GuestBoot> {
+        let report = self.health.as_ref().and_then(|health| health.report.as_ref());
+        report.map(|(_, report)| report.guest_boots()).unwrap_or_default()
     }
 
     /// The client's last passed check.

@@ -37,7 +37,7 @@ pub use self::{
     alarm::{AlarmMark, LossKind},
     alert::{Alert, AlertChange, Condition, HealthIssue, Severity},
     attest::{Attest, ClientAttest, IncompleteSnapshot},
-    checks::{CheckScope, PassedCheck, ShareRead},
+    checks::{CheckScope, GuestBoot, PassedCheck, ShareRead},
     client::{ClientKeys, Clones, Enrollment, Former, Machine, Presence, Redemption, Separation},
     command::{Applied, Command, Entry, Outcome},
     copy::{

@@ -95,6 +95,9 @@ pub struct ClientReport {
     /// The start of its last finished recovery, and the snapshots that this has restored.
     #[tag(112)]
     pub finished_recovery: Option<(UnixMillis, Vec<SnapshotId>)>,
+    /// The boots of its guests as it sent them. Read them with [`Self::guest_boots`].
+    #[tag(140)]
+    pub claimed_boots: Vec<super::GuestBoot>,
     /// The other extensions.
     pub more: Extensions,
 }

@@ -100,6 +100,9 @@ pub struct MachineReport {
     /// The figures of its jobs, beginning with `main`. It is empty unless the machine has had named jobs in the period.
     #[tag(4)]
     pub jobs: Vec<JobFigures>,
+    /// The guests in its backups.
+    #[tag(140)]
+    pub guests: Vec<crate::replicated::GuestBoot>,
     /// The other extensions.
     pub more: Extensions,
 }

@@ -4,6 +4,7 @@
 //!
 //! Invariant: reactions to a fleet-wide event are jittered, so that agents do not all call at once.
 
+mod boot_check;
 pub mod local;
 mod ordered_restore;
 mod sample_restore;

@@ -1,5 +1,5 @@
-//! The check of a machine's snapshots. It verifies their structure, reads the next share of their packs, and restores a
-//! sample of the files. It runs on the client, which can decrypt them.
+//! The check of a machine's snapshots. It verifies their structure, reads the next share of their packs, restores a
+//! sample of the files, and boots guests. It runs on the client, which can decrypt them.
 //!
 //! Invariant: a result that found damage is replaced only by a completed check of the same location, which starts with
 //! the damaged pack.
@@ -71,7 +71,7 @@ fn has_verdict(finished: &FinishedRun) -> bool {
 
 /// Whether a check has found the stored data intact.
 fn has_passed(finished: &FinishedRun) -> bool {
-    matches!(finished.run.failed, None | Some(Cause::ORIGINAL_DIFFERS))
+    matches!(finished.run.failed, None | Some(Cause::ORIGINAL_DIFFERS | Cause::GUEST_NOT_BOOTED))
 }
 
 /// A check in progress.
@@ -212,6 +212,9 @@ impl SnapshotChecker<'_> {
         if report.is_intact() {
             let size = self.kind.sample_size();
             scope.files_restored = self.client.restore_sample(&snapshots.sampled, size, finished, self.cancel).await?;
+            if !scope.is_copy {
+                Box::pin(self.client.boot_guests(&snapshots.sampled, finished, self.cancel)).await?;
+            }
         }
         if self.kind == CheckKind::Restore {
             finished.run.files = scope.files_restored;

@@ -30,6 +30,7 @@ impl LeasedBackup<'_> {
 
         let mut parameters = self.part_parameters(lease, parts).await;
         parameters.rules.has_online_copies = !Arc::ptr_eq(&context.files, &self.files);
+        parameters.sources = context.files.sources_with_guests(&parameters.sources);
         let wind_up = parameters.end_part.clone();
         let wind_up_in_time = async {
             self.client.env.clock.sleep(parts.part_after()).await;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use env::{Files, run_blocking};
 use protocol::{
     failure::Code,
     ids::{LeaseId, SeriesId},
@@ -11,7 +12,10 @@ use protocol::{
 };
 use repo::{CancellationToken, DryRunListener, DryRunOutcome, IndexSegments, RepoContext, RepoError, RunProgress};
 
-use super::by_policy::{FILE_ERRORS_MESSAGE, find_sources};
+use super::{
+    by_policy::{FILE_ERRORS_MESSAGE, find_sources},
+    online_copies::series_label,
+};
 use crate::{BackupRequest, Client, ClientConfiguration, SnapshotReader as _};
 
 /// A lease that is older than any real one.
@@ -49,11 +53,12 @@ impl Client {
         let owner = (&self.enrollment.client, &configuration.storage.repository);
         let mut context = self.repo_context(&configuration, owner, None)?;
         context.files = host_files.unwrap_or(context.files);
+        context.files = self.with_guests(context.files.clone(), &request, &progress).await?;
+        let sources = context.files.sources_with_guests(&request.sources);
         let predicted =
             cancel.run_until_cancelled(Box::pin(self.predict_lease(&configuration, &request, &context))).await;
         let parents = predicted.ok_or_else(RepoError::cancelled)??;
-        let outcome =
-            repo::dry_run(context, request.sources, request.rules, parents, listener, progress, cancel).await?;
+        let outcome = repo::dry_run(context, sources, request.rules, parents, listener, progress, cancel).await?;
 
         let problems = outcome.problems.count;
         if file_errors.is_some_and(|policy| policy.fails_run(problems)) {
@@ -62,6 +67,22 @@ impl Client {
         let (causes, reasons): (Vec<Cause>, Vec<String>) = failures.into_iter().unzip();
         let run = Run { failed: causes.first().copied(), files: outcome.files, problems, ..Run::default() };
         Ok((outcome, run, reasons))
+    }
+
+    /// Adds the guests that a backup would store to the files.
+    async fn with_guests(
+        &self,
+        files: Arc<dyn Files>,
+        request: &BackupRequest,
+        progress: &Arc<RunProgress>,
+    ) -> Result<Arc<dyn Files>, RepoError> {
+        let host = self.env.host.clone();
+        let series = series_label(request);
+        let sources = request.sources.clone();
+        let rules = request.rules.clone();
+        let progress = progress.clone();
+        let search = move || repo::add_guests(&*host, &files, &*files, &sources, &rules, &series, &progress);
+        run_blocking(&*self.env.blocking, search).await
     }
 
     /// Fails if the backup would be refused. Returns its series, and its base commits with their index, or `None` if

@@ -201,8 +201,10 @@ pub(super) async fn remove_all(env: &Env, progress: &RunProgress) {
     }
 }
 
-/// Removes the snapshots that a dead process has left, unless a backup is running.
+/// Ends the jobs that a dead process has left in guests, and removes its snapshots unless a backup is running.
 pub(crate) async fn remove_leftovers(env: &Env) {
+    let host = env.host.clone();
+    run_blocking(&*env.blocking, move || host.release_guests()).await;
     if may_exist(env)
         && let Ok(Some(_lock)) = state::try_lock_backups(env, "the agent")
     {

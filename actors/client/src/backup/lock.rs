@@ -13,7 +13,7 @@ use crate::state::{self, formats::LocalBackupProgress};
 /// The polling interval for the lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a superseded backup has to stop before it is superseded again.
-pub const TAKE_OVER_PATIENCE: Duration = Duration::from_secs(15);
+pub const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The action to take if another backup is running in this data directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Begins the online copies of the databases that a walk will read.
+//! Begins the online copies of the databases and guests that a walk will read.
 //!
 //! Invariant: each walk has copies of its own. Files that are read after a copy has ended would be newer than its log.
 
@@ -8,6 +8,12 @@ use env::{Files, run_blocking};
 use repo::RepoError;
 
 use super::LeasedBackup;
+use crate::BackupRequest;
+
+/// Text that is the same for the backups of one series, and differs from that of the client's other series.
+pub(super) fn series_label(request: &BackupRequest) -> String {
+    format!("{} {:?}", request.job, request.rules.series_names.as_ref().unwrap_or(&request.sources))
+}
 
 impl LeasedBackup<'_> {
     /// Returns the files for a walk that starts now. The copies last until those files are dropped.
@@ -23,11 +29,14 @@ impl LeasedBackup<'_> {
         let sources = self.request.sources.clone();
         let rules = self.request.rules.clone();
         let progress = self.progress.clone();
+        let series = series_label(&self.request);
         let cancel = self.cancel.child_token();
         // A dump must also stop if this future is dropped.
         let _cancel_on_drop = cancel.clone().drop_guard();
-        let begin =
-            move || repo::begin_online_copies(&*host, &files, &*live_files, &sources, &rules, &progress, &cancel);
+        let begin = move || {
+            let files = repo::begin_online_copies(&*host, &files, &*live_files, &sources, &rules, &progress, &cancel)?;
+            repo::add_guests(&*host, &files, &*live_files, &sources, &rules, &series, &progress)
+        };
         tokio::select! {
             biased;
             () = self.cancel.cancelled() => Err(RepoError::cancelled()),

@@ -201,7 +201,7 @@ impl Client {
                 let configuration = self.configure_with_retries(contact_timeout, progress, cancel).await?;
                 let series = self.derived_series(&configuration, request)?;
                 let grant = self.lease_request(&configuration, series, None);
-                let mut patience = lock::TAKE_OVER_PATIENCE;
+                let mut patience = lock::TAKE_OVER_TIMEOUT;
                 loop {
                     self.retry_until_timeout(*timeout, progress, cancel, || self.link.call(grant.clone())).await?;
                     tokio::select! {

@@ -8,6 +8,7 @@ use env::{
     files::{Kind, Metadata, Mount},
 };
 use protocol::{
+    format::guest,
     path::{Component, OsString, Path, PathBuf},
     record::Selector,
     system::System,
@@ -152,6 +153,12 @@ impl ResolvedSources {
     ) {
         let text = shown_value(source);
         let typed = Path::new(source);
+        // Each walk asks libvirt for the guests, and reports those that are missing.
+        if guest::name_in(typed).is_some() {
+            self.series_names.push(typed.into());
+            self.existing.push(typed.into());
+            return;
+        }
         progress.record_access(Some(typed));
         let respelled = (!source.is_ascii()).then(|| repo::on_disk_spelling(files, typed));
         let literal = respelled.as_deref().unwrap_or(typed);

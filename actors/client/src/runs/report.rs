@@ -5,7 +5,7 @@ use control::run_history;
 use env::Env;
 use protocol::{
     failure::Failure,
-    replicated::{Cause, ClientReport},
+    replicated::{Cause, ClientReport, GuestBoot},
     wire,
 };
 
@@ -16,6 +16,9 @@ use crate::{
     self_test,
     state::{self, formats::FoundSources},
 };
+
+/// The part of a report that the boots of guests may take. It holds 60 guests with names of 17 bytes.
+const BOOTS_BYTES_MAX: usize = 2 << 10;
 
 /// Builds the status report for the orchestrators from the run log and the current policy.
 pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> ClientReport {
@@ -50,12 +53,26 @@ pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> Clien
         restore_order_refusal: Some(restore_order_refusal(env)),
         waiting_disks: FoundSources::load(env).undecided(followed.map(|current| &current.layers)),
         finished_recovery: state::FINISHED_RECOVERY.load(&*env.disk),
+        claimed_boots: reported_boots(env),
         ..ClientReport::default()
     };
     let report = report
         .with_unfinished_recovery(state::RECOVERY_JOB.load(&*env.disk).flatten().map(|recovery| recovery.used))
         .with_passed_checks(&checks.passed_checks());
     run_history::add_to_report(report, history::records(env))
+}
+
+/// The boots that fit into a report. Failed ones come first.
+fn reported_boots(env: &Env) -> Vec<GuestBoot> {
+    let mut boots = state::BOOTS.load(&*env.disk).unwrap_or_default();
+    boots.retain(GuestBoot::is_reportable);
+    boots.sort_by_key(|boot| !boot.has_failed);
+    let mut bytes_left = BOOTS_BYTES_MAX;
+    let fits = |boot: &GuestBoot| {
+        bytes_left = bytes_left.saturating_sub(protocol::codec::encode(boot).len());
+        bytes_left > 0
+    };
+    boots.into_iter().take_while(fits).collect()
 }
 
 /// The reason why the agent would refuse an order to restore a path that is not granted to the page.

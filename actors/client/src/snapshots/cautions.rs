@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use control::snapshots::{Moment, SnapshotCaution, SnapshotFilter, UnreadableReason};
 use protocol::{path::Path, replicated::SnapshotRecord};
 
-use super::{SelectionScope, losses};
+use super::{SelectionScope, guest::guest_names, losses};
 use crate::SnapshotReader;
 
 /// The cautions that hold for every snapshot of a reader.
@@ -45,6 +45,7 @@ pub(super) async fn of_snapshot(
         cautions.push(SnapshotCaution::OfClone(snapshot.id));
     }
     cautions.extend(Box::pin(losses::find_cautions(reader, scope, snapshot, path)).await);
+    cautions.extend(doubtful_disks(reader, scope.snapshots, snapshot, path.unwrap_or(Path::new("/"))).await);
     cautions
 }
 
@@ -72,4 +73,30 @@ pub(super) fn of_unlisted(
         counts.insert(UnreadableReason::Returned, 1);
     }
     counts.into_iter().map(|(obstacle, count)| SnapshotCaution::NewerUnreadable { count, obstacle }).collect()
+}
+
+/// The doubts that later backups have raised about the disks of guests at `path` in a snapshot.
+#[env::boxed]
+async fn doubtful_disks(
+    reader: &mut dyn SnapshotReader,
+    records: &[SnapshotRecord],
+    snapshot: &SnapshotRecord,
+    path: &Path,
+) -> Vec<SnapshotCaution> {
+    let is_later_backup = |record: &&SnapshotRecord| {
+        (record.client, record.commit.series) == (snapshot.client, snapshot.commit.series)
+            && record.commit.complete
+            && record.taken_at() > snapshot.taken_at()
+    };
+    let Some(newest) = records.iter().filter(is_later_backup).max_by_key(|record| record.taken_at()) else {
+        return Vec::new();
+    };
+    // The command reports a snapshot that it needs and cannot read.
+    let Ok(shown) = reader.show(snapshot).await else { return Vec::new() };
+    if guest_names(&shown).is_empty() {
+        return Vec::new();
+    }
+    let doubts = reader.show(newest).await.map(|newest| newest.manifest.disk_doubts).unwrap_or_default();
+    let relevant = doubts.into_iter().filter(|doubt| doubt.concerns(shown.manifest.started, path));
+    relevant.map(|doubt| SnapshotCaution::DoubtfulDisk(Box::new(doubt))).collect()
 }

@@ -10,6 +10,7 @@ mod emptied;
 mod examine;
 mod find;
 mod folder;
+mod guest;
 mod jobs;
 mod list;
 mod losses;
@@ -30,6 +31,7 @@ pub use self::{
     examine::examined_snapshots,
     find::{SearchResults, UnsearchedPath, find, versions},
     folder::{FolderState, select_state},
+    guest::{guest_names, open_guest},
     jobs::{job_of, jobs_instead_of, jobs_without_snapshot, listed_job_names, read_job_names},
     list::{ListedSnapshot, list},
     losses::loss_since_last_good,

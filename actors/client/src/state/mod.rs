@@ -19,7 +19,13 @@ use control::{
     upgrade::UpgradeState,
 };
 use env::{Disk, Env, client_files, disk::DiskLockGuard};
-use protocol::{failure::Failure, record::Domain, replicated::SnapshotRecord, time::UnixMillis, wire::RunningRestore};
+use protocol::{
+    failure::Failure,
+    record::Domain,
+    replicated::{GuestBoot, SnapshotRecord},
+    time::UnixMillis,
+    wire::RunningRestore,
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
@@ -85,6 +91,14 @@ declare! {
         HeldByWriter(SCHEDULER_LOCK),
         Discard,
         "files that differed from their backups are no longer reported",
+    );
+
+    /// The guests in the newest backups, with the results of their boots.
+    pub(crate) static BOOTS: StateFile<Vec<GuestBoot>> = StateFile::new(
+        "boots",
+        HeldByWriter(SCHEDULER_LOCK),
+        Discard,
+        "the last boot of each guest is unknown until its next turn",
     );
 
     /// The last upgrade and the pending one.

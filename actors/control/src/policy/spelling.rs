@@ -4,6 +4,8 @@
 //! that every client reads, and the parsers in `values` accept nothing else. The field table names a converter from
 //! this module for each field; [`super::PolicyField::normalize`] calls it only for text that is not in the stored form already.
 
+use protocol::format::guest;
+
 use super::{systems, values};
 pub use crate::schedule::spelling::{schedule, window};
 use crate::units;
@@ -63,6 +65,10 @@ pub fn path(text: &str) -> Result<String, String> {
     }
     if text.starts_with('%') {
         return Err(r"a policy does not expand variables: write an absolute path like C:\Users\*\Documents".into());
+    }
+    if let Some(name) = text.strip_prefix(guest::PREFIX) {
+        let is_name = name == guest::ALL || !name.is_empty() && !name.contains(['/', '*']);
+        return if is_name { Ok(format!("/{text}")) } else { Err("write vm:NAME for a guest, or vm:* for all".into()) };
     }
     let text = systems::windows_path(text).unwrap_or_else(|| text.into());
     let names: Vec<&str> = text.split('/').filter(|name| !["", "."].contains(name)).collect();

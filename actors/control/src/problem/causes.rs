@@ -51,6 +51,15 @@ pub fn describe_cause(cause: Cause) -> (&'static str, AdviceWriter) {
                 ),
             )
         }),
+        Cause::GUEST_NOT_BOOTED => ("a guest did not boot from its backup", |client| {
+            with_details(
+                &format!("{} names the guest.", Cure::Diagnose(client)),
+                &format!(
+                    "On the machine, `nuthatch boot NAME` lets you watch its console. After the next good backup, run {}.",
+                    Cure::Check(client)
+                ),
+            )
+        }),
         Cause::SOURCE_MISSING => ("a source path in the policy does not exist", |client| {
             with_details(
                 "Mount the path, or change `sources`.",

@@ -91,8 +91,9 @@ impl<'a> ReportCollector<'a> {
         let mut health = self.judge.health(self.records, ledger, enrollment, self.now).map(|(health, _)| health);
         let totals = self.judge.summaries().totals(ledger, client);
         let mut jobs = Vec::new();
+        let mut guests = Vec::new();
         if let Some(health) = &mut health {
-            health.report = None;
+            guests = health.report.take().map(|(_, report)| report.guest_boots()).unwrap_or_default();
             jobs = self.job_figures(enrollment, &backups);
         } else if count == 0 && totals.snapshots == 0 {
             return None;
@@ -115,6 +116,7 @@ impl<'a> ReportCollector<'a> {
             health,
             complete_from: complete_from.filter(|from| *from > self.period.from),
             jobs,
+            guests,
             more: Default::default(),
         })
     }

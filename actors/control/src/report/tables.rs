@@ -100,6 +100,7 @@ impl TableBuilder<'_> {
             if_filled(self.issues()),
             Some(self.machines()),
             if_filled(self.jobs()),
+            if_filled(self.guests()),
             Some(self.storages()),
             Some(self.copies()),
             if_filled(self.locks()),
@@ -234,6 +235,34 @@ impl TableBuilder<'_> {
             ReportColumn::new("Newest good", "time"),
         ];
         self.table("Jobs", &columns, rows.into_iter().map(|(_, cells)| cells), "No machine has jobs.")
+    }
+
+    /// The guests in the machines' backups. Those that have failed to boot come first.
+    fn guests(&self) -> ReportTable {
+        let machines = self.report.machines.items.iter();
+        let mut guests: Vec<_> =
+            machines.flat_map(|machine| machine.guests.iter().map(|boot| (&machine.name, boot))).collect();
+        guests.sort_by_key(|(machine, boot)| (!boot.has_failed, *machine, &boot.guest));
+        let rows = guests.into_iter().map(|(machine, boot)| {
+            let status = match (boot.has_failed, boot.booted_at) {
+                (true, _) => ReportCell::status("failed", Tone::Warning),
+                (false, Some(_)) => ReportCell::status("booted", Tone::Good),
+                (false, None) => ReportCell::status("not proven", Tone::Neutral),
+            };
+            vec![
+                ReportCell::new(machine),
+                ReportCell::new(&boot.guest),
+                status,
+                self.time_cell_or(boot.booted_at, "never"),
+            ]
+        });
+        let columns = [
+            ReportColumn::new("Machine", "name"),
+            ReportColumn::new("Guest", "name"),
+            ReportColumn::new("Boot test", "word"),
+            ReportColumn::new("Last booted from a backup", "time"),
+        ];
+        self.table("Guests", &columns, rows, "No machine has guests.")
     }
 
     /// The row of one job. `verdict` is `None` if the job was removed, or if it is `main` and all others were.

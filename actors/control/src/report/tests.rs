@@ -278,6 +278,7 @@ fn issue(kind: IssueKind, severity: Severity, text: &str) -> HealthIssue {
 fn machine(name: &str, issues: Vec<HealthIssue>) -> MachineReport {
     let scope = CheckScope { location: name.into(), bytes_read: 1, bytes_total: 3, ..CheckScope::default() };
     MachineReport {
+        guests: Vec::new(),
         client: client(0),
         name: name.into(),
         backups: 7,

@@ -4,6 +4,7 @@
 //! command and page.
 
 use protocol::{
+    format::guest::DiskDoubt,
     ids::SnapshotId,
     job::JobName,
     path::PathBuf,
@@ -59,6 +60,8 @@ pub enum SnapshotCaution {
     PartUnreadable(String),
     /// This snapshot has a part of the folders, and cannot be listed together with the others.
     PartElsewhere(SnapshotId),
+    /// A later backup has found that a guest's disk in this snapshot may have outdated blocks.
+    DoubtfulDisk(Box<DiskDoubt>),
 }
 
 /// A choice of `latest:PATH` that has passed over a newer snapshot.
@@ -101,7 +104,7 @@ pub struct LostFiles {
 impl SnapshotCaution {
     /// Whether the user does not get all files that they have asked for.
     pub fn is_incomplete(&self) -> bool {
-        matches!(self, Self::Withheld | Self::PartUnreadable(_) | Self::PartElsewhere(_))
+        matches!(self, Self::Withheld | Self::PartUnreadable(_) | Self::PartElsewhere(_) | Self::DoubtfulDisk(_))
     }
 
     /// The loss that this caution reports, if it is one.

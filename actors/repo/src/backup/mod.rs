@@ -55,7 +55,7 @@ use self::{
 pub use self::{
     fs_snapshot::{FsSnapshotFiles, FsSnapshotPlan},
     import::{EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin},
-    online_copies::begin_online_copies,
+    online_copies::{add_guests, begin_online_copies},
     resume::{
         checkpoint::BackupCheckpoint,
         journal::{NoPackJournal, PackJournal, StoredPack},

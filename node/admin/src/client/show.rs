@@ -183,6 +183,14 @@ impl DetailRows {
             self.add("check passed", check::placeholder(client));
         }
 
+        for boot in client.guest_boots() {
+            let booted = boot
+                .booted_at
+                .map_or_else(|| "not seen to boot yet".into(), |at| format!("last booted {}", human::time(at)));
+            let failed = if boot.has_failed { "failed to boot from its backup; " } else { "" };
+            self.add("guest", format!("{}: {failed}{booted}", boot.guest));
+        }
+
         if let Some(seconds) = health.overdue_secs {
             self.add("late after", human::rough_duration(seconds.saturating_mul(1000)));
         }

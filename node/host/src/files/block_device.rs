@@ -52,6 +52,12 @@ impl Traffic {
     }
 }
 
+/// The sectors that this machine has written to a device or discarded, if the kernel counts them.
+pub fn changed_sectors(path: &Path) -> Option<u64> {
+    let device = rustix::fs::open(path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    Some(Traffic::of(&device)?.changed)
+}
+
 /// Whether a visible process has a device open for writing. Locks miss the guests of libvirt, which gives each its own
 /// nodes in `/dev`.
 fn has_writer(number: u64) -> bool {

@@ -3,9 +3,11 @@
 //! Invariant: opening a file never follows a symlink or blocks on a FIFO. A new file is readable only by its owner
 //! until it is finished.
 
+#[cfg(target_os = "linux")]
+pub(crate) mod added_file;
 mod attributes;
 #[cfg(target_os = "linux")]
-mod block_device;
+pub(crate) mod block_device;
 #[cfg(target_os = "linux")]
 pub(crate) mod container;
 mod creation_check;

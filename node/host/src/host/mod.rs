@@ -112,6 +112,21 @@ impl Host for ThisHost {
     }
 
     #[cfg(target_os = "linux")]
+    fn add_guests(&self, scope: &::env::guests::GuestScope<'_>) -> std::sync::Arc<dyn ::env::Files> {
+        crate::guests::add_to_files(scope, self.data_dir.as_deref())
+    }
+
+    #[cfg(target_os = "linux")]
+    fn release_guests(&self) {
+        crate::guests::release_all();
+    }
+
+    #[cfg(target_os = "linux")]
+    async fn try_boot(&self, guest: ::env::guests::StoredGuest) -> ::env::guests::BootOutcome {
+        crate::guests::try_boot(guest).await
+    }
+
+    #[cfg(target_os = "linux")]
     fn record_disk_layout(&self, sources: &[protocol::path::PathBuf]) -> Result<(), String> {
         crate::disk_layout::record(sources)
     }

@@ -7,7 +7,10 @@ use std::{
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use node_host::{os, text::safe_path};
-use protocol::path::{StoredPath, StoredPathBuf, from_host, from_typed, is_windows, to_host};
+use protocol::{
+    format::guest,
+    path::{StoredPath, StoredPathBuf, from_host, from_typed, is_windows, to_host},
+};
 
 use super::windows_shells;
 use crate::error::CliError;
@@ -28,6 +31,9 @@ pub fn with_home(arg: OsString) -> OsString {
 
 /// Makes a path in a snapshot absolute. A relative one starts at the working directory.
 pub fn in_snapshot(path: &StoredPath) -> Result<StoredPathBuf, CliError> {
+    if let Some(guest_path) = path.to_str().and_then(guest::typed_path) {
+        return Ok(guest_path);
+    }
     // Windows would put a drive before the path of a Linux snapshot.
     if is_windows(path) || cfg!(windows) && path.is_absolute() {
         return Ok(path.to_path_buf());

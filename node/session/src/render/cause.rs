@@ -50,6 +50,7 @@ impl Serialize for CauseText {
             | Cause::AFTER_ALARM
             | Cause::STORAGE_FULL
             | Cause::ORIGINAL_DIFFERS
+            | Cause::GUEST_NOT_BOOTED
             | Cause::WAITS_FOR_PATH
             | Cause::NO_SUCH_JOB
             | Cause::FS_SNAPSHOT => control::health::describe_cause(self.0).0,

@@ -153,6 +153,16 @@ impl CautionWording {
                     escape_controls(reason)
                 ),
             ),
+            SnapshotCaution::DoubtfulDisk(doubt) => warning(
+                "doubtful_disk",
+                format!(
+                    "{} may have outdated blocks, because a later backup found changes that QEMU had not recorded. The \
+                     backups before {} and since {} are not affected.",
+                    safe_path(&doubt.path),
+                    human::time(doubt.after),
+                    human::time(doubt.before)
+                ),
+            ),
             SnapshotCaution::PartElsewhere(id) => {
                 let text = "Some files are in a backup in another storage, or under other keys. A restore includes them, \
                             but lists and archives do not.";

@@ -1,5 +1,7 @@
 //! The commands. Each module holds a command's arguments, its handler and the type of its JSON output.
 
+#[cfg(target_os = "linux")]
+pub mod boot;
 pub mod completions;
 #[cfg(target_os = "linux")]
 pub mod demo;
@@ -97,6 +99,8 @@ commands! {
     Dump(dump::DumpArgs),
     #[cfg(target_os = "linux")]
     Mount(mount::MountArgs),
+    #[cfg(target_os = "linux")]
+    Boot(boot::BootArgs),
     #[command(alias = "check")]
     Verify(verify::VerifyCommandArgs),
     #[command(about = "Forget snapshots. Short for `snapshot forget`")]
@@ -187,6 +191,8 @@ impl Command {
             Self::Dump(args) => Box::pin(dump::run(args, output)).await,
             #[cfg(target_os = "linux")]
             Self::Mount(args) => Box::pin(mount::run(args, output)).await,
+            #[cfg(target_os = "linux")]
+            Self::Boot(args) => Box::pin(boot::run(args, output)).await,
             Self::Verify(args) => Box::pin(verify::run(args, output)).await,
             Self::Forget(args) => Box::pin(snapshot::forget::run(args, output)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, output)).await,

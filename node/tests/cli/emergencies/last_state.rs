@@ -116,7 +116,10 @@ proptest! {
         let shared = SharedFleet::start();
         let mut desk = Desk::new(&shared);
         let model = Model::play(&history, &mut desk);
-        desk.recover(&desk.kit(), &["--yes"]);
+        let done = desk.replace(&desk.kit(), &["--to", &desk.member.file("back"), "--yes"]);
+        // A source that the last backup found emptied may be a disk that was not mounted.
+        let has_emptied_source = done.stdout.contains("it is empty but was not empty before");
+        prop_assert_eq!(done.code, if has_emptied_source { 3 } else { 0 }, "{:?}", done);
         prop_assert_eq!(desk.recovered(), model.last_state());
     }
 }

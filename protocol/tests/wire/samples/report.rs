@@ -17,6 +17,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 pub fn calls() -> Vec<(Request, Reply)> {
     let period = wire::ReportPeriod { from: UnixMillis(1), until: UnixMillis(2) };
     let machine = wire::MachineReport {
+        guests: Vec::new(),
         client: CLIENT,
         name: "a".into(),
         backups: 4,

@@ -51,6 +51,7 @@ impl SnapshotAssembler {
 
     /// Appends a piece to the current file. `split_depth` is its size if it is a small chunk.
     pub(super) fn append_piece(&mut self, piece: Piece, split_depth: Option<SplitDepth>) -> Result<(), RepoError> {
+        let split_depth = self.block_depth.or(split_depth);
         if self.small_chunks.as_ref().is_some_and(|run| Some(run.depth) != split_depth || run.is_full()) {
             self.end_small_chunks()?;
         }

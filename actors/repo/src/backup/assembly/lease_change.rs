@@ -52,6 +52,7 @@ impl SnapshotAssembler {
             coverage,
             owners,
             unfinished_files_node,
+            disk_doubts: self.disk_doubts.clone(),
             problems,
             shortfall,
             is_complete,

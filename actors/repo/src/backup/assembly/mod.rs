@@ -25,11 +25,12 @@ use protocol::{
     format::{
         chunk::ChunkRef,
         content::{self, Piece},
+        guest::DiskDoubt,
         list::ListBuilder,
         manifest::{BackupStats, Omissions},
         node::{Node, NodeNeeds},
         platform::NotStoredCounts,
-        split::SmallChunkRun,
+        split::{SmallChunkRun, SplitDepth},
         tree::{Branch, Entry, EntryContent, NodeBuilder},
     },
     ids::ChunkId,
@@ -75,6 +76,8 @@ pub struct CommitInput {
     pub stats: BackupStats,
     /// The cloud-only files and alternate data streams so far.
     pub not_stored: NotStoredCounts,
+    /// The doubts that audits have raised about earlier snapshots.
+    pub disk_doubts: Vec<DiskDoubt>,
     /// The paths that could not be read.
     pub problems: FileProblems,
     /// The files behind those problems.
@@ -123,6 +126,9 @@ pub struct SnapshotAssembler {
     file_pieces: ListBuilder<Piece>,
     /// The small chunks that follow them.
     small_chunks: Option<SmallChunkRun>,
+    /// The size of the blocks, while the pieces of a disk form one list.
+    block_depth: Option<SplitDepth>,
+    disk_doubts: Vec<DiskDoubt>,
     /// Whether the current file starts with new data which looks encrypted. `None` before its first chunk.
     file_looks_encrypted: Option<bool>,
     /// The files of the closed directories that count as encrypted, with those of an interrupted backup.
@@ -179,6 +185,8 @@ impl SnapshotAssembler {
             earlier_root: None,
             file_pieces: ListBuilder::default(),
             small_chunks: None,
+            block_depth: None,
+            disk_doubts: Vec::new(),
             file_looks_encrypted: None,
             encrypted_files: 0,
             encrypted_in_open_dirs: 0,
@@ -270,7 +278,21 @@ impl SnapshotAssembler {
             // `add_batch` handles chunks itself, because it has their ciphertext.
             WalkItem::Chunk => {}
             WalkItem::Hole(len) => self.append_piece(Piece::Hole(len), None)?,
+            WalkItem::ParentPiece(piece) => {
+                // A later block must not be taken for the start of the file.
+                self.file_looks_encrypted.get_or_insert(false);
+                self.append_piece(piece, None)?;
+            }
+            WalkItem::BlockGroup(depth) => {
+                self.end_small_chunks()?;
+                self.block_depth = depth;
+            }
+            WalkItem::EndOfDisk { compared_bytes, doubt } => {
+                self.stats.bytes_read += compared_bytes;
+                self.disk_doubts.extend(doubt);
+            }
             WalkItem::DiscardFile => {
+                self.block_depth = None;
                 self.file_pieces = ListBuilder::default();
                 self.small_chunks = None;
                 self.file_looks_encrypted = None;

@@ -15,7 +15,7 @@ use env::{
     fs_snapshot::{FsSnapshotScope, ONLY_MOUNT_POINTS, Snapshots, VolumeState, volume_containing},
 };
 use protocol::{
-    format::reading::Reading,
+    format::{guest, reading::Reading},
     path::{OsString, Path, PathBuf},
     system::System,
     time::UnixMillis,
@@ -49,6 +49,10 @@ impl FsSnapshotPlan {
         let mut plan = Self { matcher, sources_by_real_path: BTreeMap::new(), unmounted_sources: Vec::new() };
         let identity = |path: &Path| files.stat(path).ok().map(|metadata| (metadata.device, metadata.inode));
         for source in named_sources {
+            // QEMU provides the moment of a guest.
+            if guest::name_in(source).is_some() {
+                continue;
+            }
             progress.record_access(Some(source));
             // Opening a source triggers its automount, which puts it into the mount table.
             if files.stat(source).is_ok_and(|metadata| metadata.kind == env::files::Kind::Directory) {

@@ -9,7 +9,8 @@ use protocol::{
     codec::blob::Blob,
     format::{
         chunk::ChunkRef,
-        content::Content,
+        content::{Content, Piece},
+        guest::DiskDoubt,
         manifest::BackupStats,
         split::SplitDepth,
         tree::{Directory, Entry, EntryContent},
@@ -40,6 +41,16 @@ pub enum WalkItem {
     Chunk,
     /// The file being read goes on with a hole of this many bytes.
     Hole(u64),
+    /// The disk being read goes on with this piece of its version in the parent snapshot.
+    ParentPiece(Piece),
+    /// A list of the disk's blocks ends. If there is a size, the following pieces are blocks of it, and form the next.
+    BlockGroup(Option<SplitDepth>),
+    /// The disk being read has no more blocks. `ReadFile` follows.
+    EndOfDisk {
+        /// The bytes that were read and have not become chunks.
+        compared_bytes: u64,
+        doubt: Option<DiskDoubt>,
+    },
     /// The current file ends. Its chunks and holes, if there were any, become the entry's content.
     ReadFile {
         entry: Entry,

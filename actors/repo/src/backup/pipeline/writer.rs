@@ -411,6 +411,7 @@ impl WriterState {
             coverage,
             owners,
             unfinished_files_node,
+            disk_doubts,
             mut problems,
             shortfall,
             is_complete: complete,
@@ -471,6 +472,7 @@ impl WriterState {
             problems: problems.for_manifest(),
             lease_granted_at: Some(run.lease.granted),
             excluded_files,
+            disk_doubts: self.predecessor.disk_doubts_with(disk_doubts, run.started_at),
             more: run.rules.manifest_extensions(),
             root,
             ..Manifest::default()

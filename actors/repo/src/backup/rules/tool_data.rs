@@ -11,7 +11,10 @@ use env::{
     Files,
     files::{Directory, Kind, Metadata, Name},
 };
-use protocol::path::{OsStr, OsStrExt as _, Path};
+use protocol::{
+    format::guest::SCRATCH_SUFFIX,
+    path::{OsStr, OsStrExt as _, Path},
+};
 
 use super::{matcher::ExclusionMatcher, protected::OBJECT_DIRECTORIES};
 use crate::data_dirs::DataDir;
@@ -50,6 +53,9 @@ pub fn exclusion_reason(
     metadata: &Metadata,
 ) -> Option<&'static str> {
     if metadata.kind != Kind::Directory {
+        if path.as_os_str().as_bytes().ends_with(SCRATCH_SUFFIX.as_bytes()) && path != source {
+            return Some("it belongs to the running backup of a guest");
+        }
         // Deleting an attacker's files after a recovery must not look like a loss.
         let is_set_aside = path.as_os_str().as_bytes().ends_with(SET_ASIDE_SUFFIX.as_bytes()) && path != source;
         return is_set_aside.then_some("a recovery has set it aside");

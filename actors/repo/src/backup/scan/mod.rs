@@ -18,6 +18,7 @@ mod disks;
 mod dry_run;
 mod exclusions;
 mod file;
+mod guest_disk;
 mod imported;
 mod output;
 mod prefetch;

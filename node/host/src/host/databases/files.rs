@@ -21,8 +21,9 @@ use protocol::{format::reading::Reading, time::UnixMillis};
 
 use super::{
     Method, OnlineCopy, ServerPart, mariadb,
-    source_files::{AddedFile, WalSegment, report_lost_segment},
+    source_files::{WalSegment, report_lost_segment},
 };
+use crate::files::added_file::AddedFile;
 
 pub struct OnlineFiles {
     inner: Arc<dyn Files>,

@@ -138,7 +138,7 @@ pub(super) async fn restore(
 }
 
 /// Checks the target and runs the restore. Returns its outcome, its duration in seconds and its final progress.
-async fn run_restore(
+pub(super) async fn run_restore(
     session: &ReaderSession,
     reader: &mut dyn SnapshotReader,
     args: &RestoreArgs,
@@ -206,7 +206,7 @@ fn resume_advice(args: &RestoreArgs, state: &FolderState) -> String {
     format!("repeat this command with {options}{}", time.unwrap_or_default())
 }
 
-fn restore_options(args: &RestoreArgs, output: CommandOutput) -> RestoreOptions {
+pub(super) fn restore_options(args: &RestoreArgs, output: CommandOutput) -> RestoreOptions {
     RestoreOptions {
         overwrite: args.overwrite.map(Into::into).unwrap_or_default(),
         selection: RestoreSelection {

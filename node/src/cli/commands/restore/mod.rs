@@ -1,6 +1,8 @@
 //! The `restore` command: its arguments, and the choice between a directory and a block device as the destination.
 
 mod files;
+#[cfg(target_os = "linux")]
+mod guest;
 mod notes;
 mod report;
 mod selection;
@@ -56,6 +58,9 @@ use self::{
 ///
 /// If DEST is a block device, the file at PATH is written to it as an image, after a question or with --yes. A device
 /// that is mounted or too small is refused.
+///
+/// The PATH vm:NAME restores a virtual machine into DEST/NAME, and defines it in libvirt. vm:NAME/files/PATH takes a
+/// file or directory out of its disks, for which guestfish must be installed.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
 pub struct RestoreArgs {
@@ -92,6 +97,10 @@ pub struct RestoreArgs {
     /// Restore although the files do not seem to fit, as on a disk that compresses them.
     #[arg(long)]
     ignore_space: bool,
+    /// Restore a virtual machine as a copy with this name, a new UUID and new MAC addresses.
+    #[cfg(target_os = "linux")]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
     /// List what would be restored, without writing anything.
     #[arg(long)]
     dry_run: bool,
@@ -120,6 +129,8 @@ Examples:
   nuthatch restore latest:~/Documents /tmp/documents
   nuthatch restore latest /tmp/good --at last-good
   nuthatch restore 3fa9:/dev/vg0/vm /dev/vg0/vm
+  nuthatch restore latest:vm:web /var/lib/libvirt/images
+  nuthatch restore latest:vm:web/files/etc/hosts . --at 7d
   nuthatch restore 3fa9:/etc /etc --overwrite if-changed --dry-run
   nuthatch restore 3fa9:/srv/www /srv/www --overwrite if-changed --delete
   nuthatch restore latest /tmp/some --include '/home/*/docs/' \\
@@ -173,9 +184,16 @@ pub async fn run(mut args: RestoreArgs, output: CommandOutput) -> Result<Command
     let start = args.source.path.clone().unwrap_or_else(|| "/".into());
     args.include = patterns::expand(&args.include, &[&target, &start])?;
     args.exclude = patterns::expand(&args.exclude, &[&target, &start])?;
+    #[cfg(target_os = "linux")]
+    let guest_part = guest::GuestPart::of(&args)?.filter(|_| !is_device);
     let mut session = args.read.open(output).await?;
     session.catalog.limit_downloads(args.download.limits().download);
     session.cautions.next_step = NextStep::RepeatElsewhere;
+    #[cfg(target_os = "linux")]
+    if let Some(part) = guest_part {
+        let done = Box::pin(part.restore(&session, &args, &target, output)).await;
+        return session.close(done).await;
+    }
     let done = match args.source.path.as_deref() {
         Some(image) if is_device => Box::pin(restore_device(&session, &args, image, &target, output)).await,
         _ => Box::pin(files::restore(&session, &args, &target, output)).await,

@@ -116,6 +116,8 @@ struct MachinePage {
     details: Vec<(&'static str, String)>,
     /// The last passed check of each location, and what it read.
     checks: Vec<(RelativeTime, String)>,
+    /// Each guest, its last boot from a backup, and whether the latest attempt has failed.
+    guests: Vec<(String, Option<RelativeTime>, bool)>,
     /// The first and the last date on which a pause can end.
     pause_dates: (String, String),
     held: Vec<HeldSnapshotRow>,
@@ -374,6 +376,11 @@ pub(super) async fn show(
             .passed_checks()
             .iter()
             .map(|passed| (RelativeTime::new(passed.at, now), check::scope_text(passed)))
+            .collect(),
+        guests: client
+            .guest_boots()
+            .into_iter()
+            .map(|boot| (boot.guest, boot.booted_at.map(|at| RelativeTime::new(at, now)), boot.has_failed))
             .collect(),
         pause_dates: pause_dates(now),
         may_be_attacked,

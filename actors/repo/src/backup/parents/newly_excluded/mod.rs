@@ -10,12 +10,14 @@ use std::sync::Arc;
 
 use protocol::{
     format::{
+        guest::DiskDoubt,
         manifest::{BackupStats, ExcludedFiles, PathProblem},
         tree::{Directory, Entry, EntryContent, Names},
     },
     limits,
     path::PathBuf,
     replicated::{Excluded, TornPaths},
+    time::UnixMillis,
 };
 
 use self::{
@@ -32,11 +34,15 @@ use crate::{
     view::{SnapshotView, snapshot::Snapshot},
 };
 
+/// The space that a manifest's extensions have for doubts about disks. The oldest ones make way.
+const DOUBTS_BYTES_MAX: usize = 8 << 10;
+
 /// The last complete snapshot of a backup's series, as far as the next commit depends on it.
 #[derive(Default)]
 pub struct LastCompleteSnapshot {
     pub torn_paths: TornPaths,
     excluded_files: ExcludedFiles,
+    disk_doubts: Vec<DiskDoubt>,
     /// The snapshot and the revision of the policy, if the exclusions have changed since.
     exclusions_changed_since: Option<(Box<Snapshot>, u64)>,
     /// Its totals, if it has the live files of databases that this backup tries to copy online.
@@ -59,6 +65,7 @@ impl LastCompleteSnapshot {
         let Some(snapshot) = snapshot else { return Self::default() };
         let excluded_files = snapshot.manifest.excluded_files;
         let torn_paths = snapshot.commit.torn_paths.clone();
+        let disk_doubts = snapshot.manifest.disk_doubts.clone();
         let has_live_databases = rules.has_online_copies
             && (predates_online_copies(&snapshot.manifest.program) || lacks_online_copy(&snapshot.manifest.problems));
         let before_online_copies = has_live_databases.then_some(snapshot.manifest.stats);
@@ -66,7 +73,18 @@ impl LastCompleteSnapshot {
             Some(revision) if !rules.match_manifest(&snapshot.manifest) => Some((snapshot, revision)),
             _ => None,
         };
-        Self { torn_paths, excluded_files, exclusions_changed_since: changed, before_online_copies }
+        Self { torn_paths, excluded_files, disk_doubts, exclusions_changed_since: changed, before_online_copies }
+    }
+
+    /// The doubts for the manifest of a backup that began at this time, and has raised the `new` ones.
+    pub fn disk_doubts_with(&self, new: Vec<DiskDoubt>, started_at: UnixMillis) -> Vec<DiskDoubt> {
+        let new = new.into_iter().map(|doubt| DiskDoubt { before: started_at, ..doubt });
+        let mut bytes_left = DOUBTS_BYTES_MAX;
+        let fits = |doubt: &DiskDoubt| {
+            bytes_left = bytes_left.saturating_sub(size_of::<DiskDoubt>() + doubt.guest.len() + doubt.path.len());
+            bytes_left > 0
+        };
+        new.chain(self.disk_doubts.iter().cloned()).take_while(fits).collect()
     }
 
     /// Adds the live files that online copies have replaced to a running total of excluded files. Otherwise a restore would

@@ -23,12 +23,14 @@ use self::{
     open_file::OpenSourceFile,
     unchanged_files::{ReuseCheck, ReuseReason},
 };
-use super::output::batch_builder::BatchBuilder;
+use super::{guest_disk::DiskReading, output::batch_builder::BatchBuilder};
 
 /// The file that the walk must finish before it visits the next name, if there is one.
 #[derive(Default)]
 pub struct CurrentFile {
     reading: Option<OpenSourceFile>,
+    /// The disk of a guest that is being read.
+    pub disk: Option<Box<DiskReading>>,
     reuse_check: Option<ReuseCheck>,
     /// The entry that stands in for the file, if reading it fails.
     previous_version: Option<Entry>,
@@ -85,6 +87,9 @@ impl CurrentFile {
             open_file.previous_chunks = None;
             self.previous_version = None;
         }
+        if let Some(disk) = &mut self.disk {
+            disk.must_find_parent = true;
+        }
     }
 
     /// Passes a parent snapshot's piece list to the reuse check or the reading that asked for it. `pieces` is `None` if
@@ -96,6 +101,8 @@ impl CurrentFile {
             (None, pieces) => {
                 if let Some(OpenSourceFile { previous_chunks: Some(previous_chunks), .. }) = &mut self.reading {
                     previous_chunks.supply_pieces(pieces);
+                } else if let Some(disk) = &mut self.disk {
+                    disk.supply_pieces(pieces);
                 }
             }
         }

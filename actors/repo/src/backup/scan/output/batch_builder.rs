@@ -6,7 +6,10 @@ use env::files::SourceFile;
 use probe::Limit;
 use protocol::{
     codec::blob::Blob,
-    format::content::{Content, Piece},
+    format::{
+        chunk::ChunkRef,
+        content::{Content, Piece},
+    },
     kernels::resize_zeroed,
     limits,
 };
@@ -121,6 +124,20 @@ impl BatchBuilder {
             is_private && audience == FileAudience::RestrictedAndOld && !self.keys.encrypts_privately(file_len, true);
         self.batch.chunks.push(PlaintextChunk { range, file_offset, is_private, may_have_been_shared, split_rule });
         self.add_small_item(WalkItem::Chunk);
+    }
+
+    /// Appends a block of a guest's disk as one chunk. It must fit into the buffer.
+    pub fn add_block(&mut self, bytes: &[u8], disk_offset: u64) {
+        let range = self.data_len..self.data_len + bytes.len();
+        self.batch.data[range.clone()].copy_from_slice(bytes);
+        self.data_len = range.end;
+        // It gets the secret that a small chunk of a large file would get.
+        self.add_chunk(range, disk_offset, bytes.len() as u64, FileAudience::Everyone, SplitRule::Never);
+    }
+
+    /// Whether a stored chunk has this plaintext. `None` if this machine lacks the chunk's secret.
+    pub fn has_plaintext(&self, chunk: &ChunkRef, bytes: &[u8]) -> Option<bool> {
+        Some(self.keys.chunk_key(chunk.under).ok()?.message_key(bytes) == chunk.key)
     }
 
     pub fn position(&self) -> BatchPosition {

@@ -2,10 +2,11 @@
 //!
 //! `walk` visits names, and `directories` enters subdirectories. `read_file` reads a file, and `reuse` takes one over
 //! from a parent snapshot. `kept`, `unreadable` and `cloud_only` keep the previous version of what cannot be read.
-//! `signs` notes what changes during the walk, and `rounds` goes through that again.
+//! `guests` reads the disks of virtual machines. `signs` notes what changes during the walk, and `rounds` goes through that again.
 
 mod cloud_only;
 mod directories;
+mod guests;
 mod kept;
 mod read_file;
 mod reuse;
@@ -216,6 +217,8 @@ impl SourceScanner {
                 Some(WalkStep::Batch(self.suspend_walk()))
             } else if let Some(open_file) = self.current_file.take_open_file() {
                 self.read_more(open_file)
+            } else if let Some(reading) = self.current_file.disk.take() {
+                self.read_more_of_disk(reading)
             } else if self.has_finished() || self.batch.is_full() {
                 Some(WalkStep::Batch(self.end_batch(NOTHING_CARRIED)))
             } else if let Some(pass) = self.import_pass.take() {

@@ -148,7 +148,7 @@ impl SourceScanner {
     }
 
     /// Counts a file that a dry run could open as if it had been read.
-    fn store_without_reading(&mut self, name: Blob, metadata: &Metadata) {
+    pub(super) fn store_without_reading(&mut self, name: Blob, metadata: &Metadata) {
         let entry_kind = EntryContent::File { len: metadata.len, content: Vec::new() };
         let entry = Entry::new(name, self.stored_attributes(metadata), entry_kind);
         let estimated_pieces = 1;

@@ -38,6 +38,10 @@ impl SourceScanner {
         if metadata.is_cloud_only {
             return self.visit_cloud_only_file(&path, &metadata, parent_entries);
         }
+        if self.try_visit_guest_disk(&path, &name, &metadata, &parent_entries) {
+            return;
+        }
+        self.report_missed_backing_file(&path, &name);
         self.sqlite().check_journals_in_fs_snapshot(&path, &name, &metadata);
         if self.try_take_over_file(&path, &name, &metadata) {
             return;

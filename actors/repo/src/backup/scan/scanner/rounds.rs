@@ -190,7 +190,10 @@ impl SourceScanner {
                 let is_same = |metadata: Metadata| metadata.inode == entry.attributes.inode;
                 self.revisits.tree.get(id).stamp.is_some() && !self.stack.stat(name).is_ok_and(is_same)
             }
-            None => !self.rules.is_device_source(&self.stack.path_of(name)),
+            None => {
+                let path = self.stack.path_of(name);
+                !self.rules.is_device_source(&path) && !self.stack.files().is_guest_disk(&path)
+            }
         };
         if !must_visit {
             self.take_over(entry);

@@ -296,7 +296,10 @@ impl SourceScanner {
         let is_source = true;
         self.rules.note_if_named_path_is_excluded(current_dir, &path, &metadata, is_source, &self.stack);
         if self.rules.is_device_source(&path) {
-            return self.start_reading(path, name, parent_entries);
+            if !self.try_visit_guest_disk(&path, &name, &metadata, &parent_entries) {
+                self.start_reading(path, name, parent_entries);
+            }
+            return;
         }
 
         // An ignore file with `/name/*` would empty the source, so it is overruled like one that excludes the source.

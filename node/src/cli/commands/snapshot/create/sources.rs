@@ -27,7 +27,10 @@ use node_session::{
         output::{CommandOutput, print_stderr},
     },
 };
-use protocol::path::{StoredPath, StoredPathBuf, from_host};
+use protocol::{
+    format::guest,
+    path::{StoredPath, StoredPathBuf, from_host},
+};
 use repo::{BackupRules, BackupStream};
 
 use super::{
@@ -43,8 +46,8 @@ const EXPLAINED_PATHS_MAX: usize = 5;
 /// The options that select what is backed up.
 #[derive(Debug, clap::Args)]
 pub struct BackupSourceArgs {
-    /// The files and directories to back up, or the command for --stdin-from-command. Default: the policy's sources,
-    /// with its hooks.
+    /// The files, directories and guests (vm:NAME or vm:*) to back up, or the command for --stdin-from-command.
+    /// Default: the policy's sources, with its hooks.
     // The usual parser for paths refuses an empty word, which is a valid argument of a command.
     #[arg(value_name = "PATH", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     paths: Vec<PathBuf>,
@@ -227,6 +230,11 @@ impl GivenSource {
             return Err(
                 CliError::usage("a path to back up is empty").hint("Check whether a shell variable is not set.")
             );
+        }
+        // A file with such a name stays a file.
+        let guest_path = given.to_str().and_then(guest::typed_path).filter(|_| given.symlink_metadata().is_err());
+        if let Some(path) = guest_path {
+            return Ok(Self { path, link: None, no_content_reason: None, missing_reason: None, is_device: false });
         }
         let mut path: PathBuf = paths::host_path(given)?.components().collect();
         let mut link = None;
