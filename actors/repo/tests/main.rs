@@ -13,6 +13,7 @@ mod failures;
 mod full_disk;
 mod gitignore;
 mod guards;
+mod guest_disks;
 mod identity;
 mod incremental;
 mod interrupted;

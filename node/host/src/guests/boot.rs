@@ -19,7 +19,7 @@ use protocol::format::guest::TPM_DIRECTORY;
 use quick_xml::escape::escape;
 use roxmltree::Node;
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
     process::Child,
 };
 
@@ -39,7 +39,6 @@ const MEMORY_KIB_MIN: u64 = 2 << 20;
 const WORK_PARENT: &str = "/var/tmp";
 /// Keeps the connection open until standard input closes, and then removes the copy's files.
 const KEEPER: &str = r#"trap '' HUP INT PIPE TERM; virsh --quiet; rm -rf -- "$@""#;
-const DONE: &str = "nuthatch-done";
 const AGENT_CHANNEL: &str = "org.qemu.guest_agent.0";
 const ADDED_DEVICES: &str = "<serial type='pty'/><channel type='unix'><target type='virtio' name='org.qemu.guest_agent.0'/>\
                              </channel><memballoon model='none'/>";
@@ -152,10 +151,11 @@ impl ThrowawayGuest {
         let (Some(input), Some(output)) = (&mut self.keeper.stdin, &mut self.keeper.stdout) else {
             return Err(io::ErrorKind::BrokenPipe.into());
         };
-        input.write_all(format!("{command}\necho {DONE}\n").as_bytes()).await?;
-        let mut lines = BufReader::new(output).lines();
-        // virsh repeats each command, and may put its prompt before the output.
-        while lines.next_line().await?.is_some_and(|line| !line.ends_with(DONE) || line.contains("echo")) {}
+        // virsh repeats each command, so the quotes keep that from looking like the answer.
+        input.write_all(format!("{command}\necho 'nuthatch'-done\n").as_bytes()).await?;
+        let mut printed = Vec::new();
+        while !String::from_utf8_lossy(&printed).contains("nuthatch-done") && output.read_buf(&mut printed).await? > 0 {
+        }
         Ok(())
     }
 

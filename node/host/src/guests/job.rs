@@ -185,8 +185,13 @@ impl BackupJob {
             bitmap_action("merge", json!({"node": node.name, "target": map, "bitmaps": [previous]})),
         ];
         transaction(&self.uuid, copy)?;
-        let exports = qmp(&self.uuid, "query-block-exports", json!({}))?;
-        let export = items(&exports).find(|export| export["id"] == target).ok_or(io::ErrorKind::NotFound)?;
+        // The node of the scratch file shows the disk as it was when the job began.
+        let nodes = qmp(&self.uuid, "query-named-block-nodes", json!({"flat": true}))?;
+        let scratch_name = scratch_name(&self.uuid, target);
+        let is_scratch = |node: &&Value| {
+            node["drv"] == "qcow2" && node["file"].as_str().is_some_and(|file| file.ends_with(&scratch_name))
+        };
+        let export = items(&nodes).find(is_scratch).ok_or_else(|| io::Error::other("QEMU has no scratch file"))?;
         let with_map =
             json!({"type": "nbd", "id": map, "name": map, "node-name": export["node-name"], "bitmaps": [map]});
         qmp(&self.uuid, "block-export-add", with_map)?;
@@ -258,7 +263,11 @@ fn private_dir(guest: &Definition) -> io::Result<PathBuf> {
 fn scratch_file(disk: &DiskDefinition, guest: &Definition, private_dir: &Path) -> PathBuf {
     let beside_image = disk.path.as_deref().filter(|path| path.is_file()).and_then(Path::parent);
     let directory = beside_image.filter(|_| !disk.is_read_only).unwrap_or(private_dir);
-    directory.join(format!("{}-{}{SCRATCH_SUFFIX}", guest.uuid, disk.target))
+    directory.join(scratch_name(&guest.uuid, &disk.target))
+}
+
+fn scratch_name(uuid: &str, target: &str) -> String {
+    format!("{uuid}-{target}{SCRATCH_SUFFIX}")
 }
 
 fn tracked_nodes(uuid: &str, disks: &[&DiskDefinition]) -> BTreeMap<String, TrackedNode> {

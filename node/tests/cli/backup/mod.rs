@@ -8,6 +8,7 @@ pub mod dry_run;
 pub mod empty_sources;
 pub mod exclusions;
 pub mod fs_snapshots;
+pub mod guests;
 pub mod hooks;
 pub mod interrupted;
 pub mod jobs;

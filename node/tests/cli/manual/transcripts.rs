@@ -260,6 +260,8 @@ fn every_page_with_a_transcript_is_run() {
                 super::attacks::STOLEN,
                 QUICK_START,
                 DRILL,
+                // `.ci/guests/drill.py` runs this one.
+                "docs/backup/guests.md",
             ])
             .any(|page| root().join(page) == file);
         let has_transcript = read(&file).lines().any(is_prompt);

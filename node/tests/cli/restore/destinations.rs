@@ -27,7 +27,7 @@ fn chmod(path: &Path, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-pub(super) fn enrolled() -> Fleet {
+pub fn enrolled() -> Fleet {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();
     fleet

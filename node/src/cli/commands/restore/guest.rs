@@ -114,6 +114,12 @@ async fn restore_guest(
     requests[0].options.selection.paths = own_files.into_iter().cloned().collect();
     let disks = guest.disks.iter().zip(&plan.disk_directories);
     requests.extend(disks.map(|(disk, directory)| request(disk.path.clone(), directory)));
+    if args.overwrite.is_none() {
+        // The first request fills the directory. A name that was there before is refused in advance.
+        for request in &mut requests[1..] {
+            request.options.overwrite = repo::OverwritePolicy::Never;
+        }
+    }
     if !tpm_files.is_empty() {
         let mut of_tpm = request(directory.join(TPM_DIRECTORY), &plan.tpm_directory);
         // No guest has this UUID, so state that is there was left by an earlier one, and does not match these disks.
