@@ -10,17 +10,25 @@ use protocol::{
 
 use crate::files::Files;
 
+/// The place of a backup among those of its machine.
+pub struct GuestSeries {
+    /// Distinguishes its series from the others, each of which tracks its own changes.
+    pub label: String,
+    /// The sources of all jobs in the machine's policy.
+    pub sources_of_jobs: Vec<PathBuf>,
+}
+
 /// The part of a machine in which a walk looks for guests.
 pub struct GuestScope<'a> {
     /// The files that the walk would read otherwise.
     pub files: &'a Arc<dyn Files>,
     /// The sources, which may name guests.
     pub sources: &'a [PathBuf],
-    /// Distinguishes this series of backups from the others of the client, each of which tracks its own changes.
-    pub series: &'a str,
+    /// The series of the backup.
+    pub series: &'a GuestSeries,
     /// The paths under which the walk reads a path without symbolic links, unless an ignore file excludes it.
     pub walked_paths: &'a dyn Fn(&Path) -> Vec<PathBuf>,
-    /// Whether a pattern excludes the directory of a guest.
+    /// Whether a pattern excludes the directory of a guest, or a path in it.
     pub is_excluded: &'a dyn Fn(&Path) -> bool,
     /// Takes a warning for the user.
     pub warn: &'a dyn Fn(String),
@@ -41,8 +49,6 @@ pub struct StoredGuest {
     pub name: String,
     /// Its definition for libvirt.
     pub definition: String,
-    /// Whether its agent has answered during the backup.
-    pub has_agent: bool,
     /// The time of an earlier backup from which its disks were kept, because this one could not read them.
     pub kept_from: Option<UnixMillis>,
     /// Its disks, which show one moment.
@@ -68,8 +74,8 @@ pub struct StoredDisk {
 pub enum BootOutcome {
     /// Its agent has answered after this time.
     Booted(Duration),
-    /// It was started, and its agent has not answered. This has the reason.
-    Silent(String),
-    /// This host cannot start it, for this reason.
+    /// It has not come up, for this reason.
+    Failed(String),
+    /// This host has not tried to start it, for this reason.
     NotStarted(String),
 }

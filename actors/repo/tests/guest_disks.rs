@@ -221,3 +221,21 @@ async fn reading_continues_across_leases_within_a_group() {
     assert_eq!(host.back_up().await.stats.bytes_read, GROUP as u64);
     assert!(host.is_restored_exactly().await);
 }
+
+#[tokio::test]
+async fn doubt_of_an_interrupted_backup_reaches_the_next_complete_one() {
+    let mut host = Host::after_first_backup().await;
+    host.world.files.write("/src/later", noise(5, 2 * GROUP));
+    host.write(5, Some(3), false);
+    let mut outcome = host.world.history[0].clone();
+    let mut checkpoint = None;
+    while outcome.problems.count == 0 {
+        let part = BackupRun { part_bytes_max: 1, ..host.world.job(SOURCE) };
+        outcome = host.world.go_on(part, &mut checkpoint).await.unwrap();
+        host.world.history.push(outcome.clone());
+    }
+    assert!(!outcome.commit_facts.complete);
+
+    let commit = host.back_up().await.commit_facts.object;
+    assert_eq!(repo::load_snapshot(&host.world.context, commit).await.unwrap().manifest.disk_doubts.len(), 1);
+}

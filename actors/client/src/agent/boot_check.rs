@@ -1,6 +1,7 @@
 //! The part of a check that starts the machine's guests from their newest backups, in turn.
 //!
-//! Invariant: a guest that has failed goes first in every later check, so that no check passes by missing it.
+//! Invariant: a guest that has failed goes first in every later check, so that no check passes by missing it. A
+//! guest that has never booted fails no check, because it may need a passphrase or a network. It is shown as not proven.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -18,6 +19,9 @@ use crate::{
 /// A check starts no further guest after this time, because it delays the machine's backups.
 const BOOTS_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 
+/// A series whose last snapshot is this much older than the machine's newest has ended. It allows for monthly backups.
+const RECENT_SECS: u64 = 35 * 24 * 3600;
+
 impl Client {
     /// Boots the guests of these snapshots whose turn it is. Adds failures to `finished`.
     pub(super) async fn boot_guests(
@@ -27,7 +31,9 @@ impl Client {
         cancel: &CancellationToken,
     ) -> Result<(), RepoError> {
         let mut newest_by_guest = BTreeMap::new();
-        for record in control::snapshots::in_time_order(snapshots) {
+        let newest = snapshots.iter().map(SnapshotRecord::taken_at).max().unwrap_or_default();
+        let recent = snapshots.iter().filter(|record| record.taken_at().plus_secs(RECENT_SECS) > newest);
+        for record in control::snapshots::in_time_order(recent) {
             let names = guest_names(&self.show(record).await?);
             newest_by_guest.extend(names.into_iter().map(|name| (name, record)));
         }
@@ -49,20 +55,19 @@ impl Client {
             }
             has_tried_next |= !boot.has_failed;
             let attempt = Box::pin(self.boot_guest(newest_by_guest[&boot.guest], &boot.guest));
-            let (outcome, has_agent) = cancel.run_until_cancelled(attempt).await.ok_or_else(RepoError::cancelled)??;
+            let outcome = cancel.run_until_cancelled(attempt).await.ok_or_else(RepoError::cancelled)??;
             boot.tried_at = Some(clock.now());
+            boot.has_failed |= boot.booted_at.is_some() && matches!(outcome, BootOutcome::Failed(_));
             match outcome {
                 BootOutcome::Booted(_) => {
                     boot.booted_at = boot.tried_at;
                     boot.has_failed = false;
                 }
-                BootOutcome::Silent(reason) if has_agent || boot.has_failed => {
-                    boot.has_failed = true;
+                BootOutcome::Failed(reason) | BootOutcome::NotStarted(reason) if boot.has_failed => {
                     finished.run.problems += 1;
                     finished.fail(Cause::GUEST_NOT_BOOTED, &format!("vm:{}: {reason}", boot.guest));
                 }
-                // Neither says anything about the backup. The guest's last boot stays as old as it is.
-                BootOutcome::Silent(reason) | BootOutcome::NotStarted(reason) => {
+                BootOutcome::Failed(reason) | BootOutcome::NotStarted(reason) => {
                     finished.add_detail(&format!("vm:{} was not seen to boot: {reason}", boot.guest));
                 }
             }
@@ -77,19 +82,15 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the outcome, and whether the guest's agent has answered during the backup.
-    async fn boot_guest(&mut self, record: &SnapshotRecord, name: &str) -> Result<(BootOutcome, bool), RepoError> {
+    async fn boot_guest(&mut self, record: &SnapshotRecord, name: &str) -> Result<BootOutcome, RepoError> {
         let context = self.context_to_verify(record).await?;
         let view = Arc::new(SnapshotView::new(context, self.segments_to_verify(record).await?));
         let snapshot = view.open_snapshot(record.commit.object).await?;
         match open_guest(&view, &snapshot, name).await {
-            Ok(guest) => {
-                let has_agent = guest.has_agent;
-                Ok((self.env.host.try_boot(guest).await, has_agent))
-            }
+            Ok(guest) => Ok(self.env.host.try_boot(guest).await),
             // The backup has reported a guest that it could not read.
             Err(error) if matches!(error.kind, RepoErrorKind::Invalid | RepoErrorKind::NotFound) => {
-                Ok((BootOutcome::NotStarted(error.message), false))
+                Ok(BootOutcome::NotStarted(error.message))
             }
             Err(error) => Err(error),
         }

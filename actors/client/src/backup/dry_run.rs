@@ -14,7 +14,7 @@ use repo::{CancellationToken, DryRunListener, DryRunOutcome, IndexSegments, Repo
 
 use super::{
     by_policy::{FILE_ERRORS_MESSAGE, find_sources},
-    online_copies::series_label,
+    online_copies::guest_series,
 };
 use crate::{BackupRequest, Client, ClientConfiguration, SnapshotReader as _};
 
@@ -53,7 +53,7 @@ impl Client {
         let owner = (&self.enrollment.client, &configuration.storage.repository);
         let mut context = self.repo_context(&configuration, owner, None)?;
         context.files = host_files.unwrap_or(context.files);
-        context.files = self.with_guests(context.files.clone(), &request, &progress).await?;
+        context.files = self.with_guests(context.files.clone(), &configuration, &request, &progress).await?;
         let sources = context.files.sources_with_guests(&request.sources);
         let predicted =
             cancel.run_until_cancelled(Box::pin(self.predict_lease(&configuration, &request, &context))).await;
@@ -73,11 +73,12 @@ impl Client {
     async fn with_guests(
         &self,
         files: Arc<dyn Files>,
+        configuration: &ClientConfiguration,
         request: &BackupRequest,
         progress: &Arc<RunProgress>,
     ) -> Result<Arc<dyn Files>, RepoError> {
         let host = self.env.host.clone();
-        let series = series_label(request);
+        let series = guest_series(request, configuration);
         let sources = request.sources.clone();
         let rules = request.rules.clone();
         let progress = progress.clone();

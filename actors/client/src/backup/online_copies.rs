@@ -4,15 +4,17 @@
 
 use std::sync::Arc;
 
-use env::{Files, run_blocking};
+use env::{Files, guests::GuestSeries, run_blocking};
 use repo::RepoError;
 
 use super::LeasedBackup;
-use crate::BackupRequest;
+use crate::{BackupRequest, ClientConfiguration};
 
-/// Text that is the same for the backups of one series, and differs from that of the client's other series.
-pub(super) fn series_label(request: &BackupRequest) -> String {
-    format!("{} {:?}", request.job, request.rules.series_names.as_ref().unwrap_or(&request.sources))
+pub(super) fn guest_series(request: &BackupRequest, configuration: &ClientConfiguration) -> GuestSeries {
+    GuestSeries {
+        label: format!("{} {:?}", request.job, request.rules.series_names.as_ref().unwrap_or(&request.sources)),
+        sources_of_jobs: configuration.policy.layers.jobs().into_iter().flat_map(|job| job.values.sources).collect(),
+    }
 }
 
 impl LeasedBackup<'_> {
@@ -29,7 +31,7 @@ impl LeasedBackup<'_> {
         let sources = self.request.sources.clone();
         let rules = self.request.rules.clone();
         let progress = self.progress.clone();
-        let series = series_label(&self.request);
+        let series = guest_series(&self.request, &self.configuration);
         let cancel = self.cancel.child_token();
         // A dump must also stop if this future is dropped.
         let _cancel_on_drop = cancel.clone().drop_guard();

@@ -49,14 +49,8 @@ pub async fn open_guest(view: &Arc<SnapshotView>, snapshot: &Snapshot, name: &st
     let definition = view.require_entry(snapshot, &top.join(DEFINITION_FILE)).await?;
     let definition = reader(&definition).read_at(0, DEFINITION_BYTES_MAX).await?;
     let definition = String::from_utf8_lossy(&definition).into_owned();
-    let mut guest = StoredGuest {
-        name: name.into(),
-        definition,
-        has_agent: false,
-        kept_from: None,
-        disks: Vec::new(),
-        files: Vec::new(),
-    };
+    let mut guest =
+        StoredGuest { name: name.into(), definition, kept_from: None, disks: Vec::new(), files: Vec::new() };
 
     let mut moment = None;
     let mut pending = vec![(PathBuf::new(), view.require_entry(snapshot, &top).await?)];
@@ -88,7 +82,6 @@ pub async fn open_guest(view: &Arc<SnapshotView>, snapshot: &Snapshot, name: &st
                     );
                     return Err(RepoError::invalid(message));
                 }
-                guest.has_agent = record.is_frozen;
                 guest.kept_from = entry.kept_from();
                 guest.disks.push(StoredDisk { target: target.into(), format: format.into(), path, image: file });
             }
@@ -98,7 +91,7 @@ pub async fn open_guest(view: &Arc<SnapshotView>, snapshot: &Snapshot, name: &st
     }
     if guest.disks.is_empty() {
         let message = format!(
-            "snapshot {} has no disk of the guest {name} as one moment: choose another snapshot",
+            "snapshot {} has no disk of the guest {name} as one moment: choose another snapshot or job",
             snapshot.id.short()
         );
         return Err(RepoError::invalid(message));

@@ -242,7 +242,7 @@ async fn run_part(
         let from_parents = (baseline.roots, baseline.oldest_parent_time, baseline.volumes, baseline.disks);
         let mut initial_checkpoint =
             first_checkpoint(&context, &run, from_parents, parent_chunks, assembly_arguments, &progress).await?;
-        initial_checkpoint.assembly.set_encrypted_file_count(baseline.encrypted_files);
+        initial_checkpoint.assembly.continue_interrupted(baseline.encrypted_files, baseline.disk_doubts);
         *checkpoint = Some(initial_checkpoint);
     }
     let start_state =

@@ -2,15 +2,19 @@
 
 use std::sync::Arc;
 
-use env::{Files, Host, guests::GuestScope, host::OnlineCopyScope};
+use env::{
+    Files, Host,
+    guests::{GuestScope, GuestSeries},
+    host::OnlineCopyScope,
+};
 use protocol::path::{Path, PathBuf};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    rules::{BackupRules, deciding_pattern_within, matcher::ExclusionMatcher},
+    rules::{BackupRules, deciding_pattern_within, reach::walked_paths},
     sources,
 };
-use crate::{error::RepoError, paths, progress::RunProgress};
+use crate::{error::RepoError, progress::RunProgress};
 
 /// Begins the online copies for one walk of `files`, and returns the files to walk instead. `live_files` has the same
 /// paths without file system snapshots. Blocks.
@@ -43,14 +47,14 @@ pub fn begin_online_copies(
     Ok(online_files)
 }
 
-/// Returns `files` with the guests that the sources name or contain. `series` is as in [`GuestScope`]. Blocks.
+/// Returns `files` with the guests that the sources name or contain. Blocks.
 pub fn add_guests(
     host: &dyn Host,
     files: &Arc<dyn Files>,
     live_files: &dyn Files,
     sources: &[PathBuf],
     rules: &BackupRules,
-    series: &str,
+    series: &GuestSeries,
     progress: &RunProgress,
 ) -> Result<Arc<dyn Files>, RepoError> {
     let (matcher, _) = sources::prepare_rules(live_files, sources, rules, progress)?;
@@ -58,28 +62,20 @@ pub fn add_guests(
         let is_dir = true;
         deciding_pattern_within(&matcher, Path::new("/"), directory, is_dir).is_some_and(|pattern| !pattern.is_negated)
     };
+    let paths_of_image = |real_path: &Path| {
+        let len = live_files.stat(real_path).map_or(0, |metadata| metadata.len);
+        let mut paths = walked_paths(&matcher, live_files, sources, real_path);
+        let is_too_large =
+            |path: &PathBuf| matcher.any_rule_at(path, |rules| rules.largest_file.is_some_and(|limit| len > limit));
+        paths.retain(|path| sources.contains(path) || !is_too_large(path));
+        paths
+    };
     Ok(host.add_guests(&GuestScope {
         files,
         sources,
         series,
-        walked_paths: &|real_path| walked_paths(&matcher, live_files, sources, real_path),
+        walked_paths: &paths_of_image,
         is_excluded: &is_excluded,
         warn: &|warning| progress.warn(warning),
     }))
-}
-
-/// The paths under which a walk reads a path without symbolic links, unless an ignore file excludes it.
-fn walked_paths(matcher: &ExclusionMatcher, files: &dyn Files, sources: &[PathBuf], real_path: &Path) -> Vec<PathBuf> {
-    let device = |path: &Path| files.stat(path).ok().map(|metadata| metadata.device);
-    let walked_path = |source: &PathBuf| {
-        let below = real_path.strip_prefix(paths::resolve_parents(files, source)).ok()?;
-        let path: PathBuf = source.iter().chain(below).collect();
-        let is_dir = true;
-        let is_excluded = deciding_pattern_within(matcher, source, &path, is_dir)
-            .is_some_and(|pattern| !pattern.is_negated)
-            || matcher.any_rule_at(&path, |rules| rules.one_file_system)
-                && device(&path).is_some_and(|found| Some(found) != device(source));
-        (!is_excluded).then_some(path)
-    };
-    sources.iter().filter_map(walked_path).collect()
 }

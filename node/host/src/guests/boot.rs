@@ -70,7 +70,8 @@ pub async fn try_boot(guest: StoredGuest) -> BootOutcome {
             copy.stop().await;
             outcome
         }
-        Err(error) => BootOutcome::NotStarted(error.to_string()),
+        Err(error) if error.kind() == io::ErrorKind::OutOfMemory => BootOutcome::NotStarted(error.to_string()),
+        Err(error) => BootOutcome::Failed(error.to_string()),
     }
 }
 
@@ -177,12 +178,12 @@ impl ThrowawayGuest {
             if has_answered {
                 return BootOutcome::Booted(elapsed);
             } else if let Some(failure) = self.read_failure() {
-                return BootOutcome::NotStarted(format!("its backup cannot be read: {failure}"));
+                return BootOutcome::Failed(format!("its backup cannot be read: {failure}"));
             } else if !self.is_running().await {
-                return BootOutcome::Silent("it stopped before its agent answered".into());
+                return BootOutcome::Failed("it stopped before its agent answered".into());
             } else if elapsed > BOOT_TIMEOUT {
                 let limit = control::units::duration_text(BOOT_TIMEOUT);
-                return BootOutcome::Silent(format!("its agent did not answer within {limit}"));
+                return BootOutcome::Failed(format!("its agent did not answer within {limit}"));
             }
             self.clock.sleep(POLL_INTERVAL).await;
         }
@@ -239,9 +240,8 @@ fn throwaway_definition(
     let original_kib: u64 = text_of(domain, "memory").parse().unwrap_or(MEMORY_KIB_MIN);
     let memory_kib = original_kib.min(available_kib / 2);
     if memory_kib < original_kib.min(MEMORY_KIB_MIN) {
-        return Err(io::Error::other(
-            "this host has too little free memory to start a copy without harm to its guests",
-        ));
+        let message = "this host has too little free memory to start a copy without harm to its guests";
+        return Err(io::Error::new(io::ErrorKind::OutOfMemory, message));
     }
 
     let mut editor = XmlEditor::new(&guest.definition);

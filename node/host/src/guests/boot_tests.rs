@@ -41,7 +41,6 @@ fn definition_with(available_kib: u64) -> io::Result<String> {
     let guest = StoredGuest {
         name: "web & co".into(),
         definition: DEFINITION.into(),
-        has_agent: true,
         kept_from: None,
         disks: vec![disk],
         files: Vec::new(),

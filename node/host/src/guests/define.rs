@@ -66,7 +66,11 @@ impl RestoredGuest {
                 ("devices", "emulator") => editor.remove(element),
                 ("domain", "seclabel") if element.attribute("type") == Some("dynamic") => editor.remove(element),
                 // A copy must not share the original's identity, sockets or logs.
-                ("interface", "mac") | ("domain", "genid") | (_, "log") if new_name.is_some() => editor.remove(element),
+                ("interface", "mac") | ("backend", "source") | ("domain", "genid") | (_, "log")
+                    if new_name.is_some() =>
+                {
+                    editor.remove(element)
+                }
                 ("system", "entry") if new_name.is_some() && element.attribute("name") == Some("uuid") => {
                     editor.remove(element)
                 }

@@ -23,6 +23,8 @@ pub struct Definition {
     pub disks: Vec<DiskDefinition>,
     /// Those of [`OWN_FILES`] that it has.
     pub files: Vec<(&'static str, PathBuf)>,
+    /// Whether the state of its TPM is not in libvirt's directory.
+    pub has_own_tpm_path: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -39,13 +41,32 @@ pub struct DiskDefinition {
     pub is_read_only: bool,
     /// Whether other guests may write to it, whose changes this guest's QEMU does not see.
     pub is_shared: bool,
+    /// Whether the guest sends its commands straight to the device, so that QEMU cannot keep a moment of it.
+    pub is_passed_through: bool,
 }
 
 impl Definition {
     /// Asks libvirt for the guest as it is now. Blocks.
     pub fn load(uuid: &str) -> io::Result<Self> {
-        let xml = virsh(["dumpxml", uuid])?;
-        let document = parse(&xml)?;
+        Self::read(uuid, &virsh(["dumpxml", uuid])?)
+    }
+
+    /// The XML from which the guest can be defined again with its present disks. Blocks.
+    pub fn to_restorable_xml(&self) -> io::Result<String> {
+        let dump = |variant| virsh(["dumpxml", variant, "--security-info", &self.uuid]);
+        let disks = |guest: &Self| -> Vec<_> {
+            guest.disks.iter().map(|disk| (disk.target.clone(), disk.path.clone())).collect()
+        };
+        let for_next_start = dump("--inactive")?;
+        if disks(&Self::read(&self.uuid, &for_next_start)?) == disks(self) {
+            Ok(for_next_start)
+        } else {
+            dump("--migratable")
+        }
+    }
+
+    fn read(uuid: &str, xml: &str) -> io::Result<Self> {
+        let document = parse(xml)?;
         let domain = document.root_element();
         let own_file = |name: &'static str| {
             let element = descendant(domain, &["os", name])?;
@@ -58,6 +79,7 @@ impl Definition {
             id: domain.attribute("id").and_then(|id| id.parse().ok()),
             disks: devices(domain).filter(is_disk).filter_map(DiskDefinition::read).collect(),
             files: OWN_FILES.into_iter().filter_map(own_file).collect(),
+            has_own_tpm_path: descendant(domain, &["devices", "tpm", "backend", "source"]).is_some(),
         })
     }
 }
@@ -77,6 +99,7 @@ impl DiskDefinition {
             is_plain: !disk.descendants().any(is_special),
             is_read_only: child(disk, "readonly").is_some(),
             is_shared: child(disk, "shareable").is_some(),
+            is_passed_through: disk.attribute("device") == Some("lun"),
         })
     }
 }

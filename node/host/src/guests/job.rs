@@ -32,6 +32,8 @@ use crate::{SystemClock, fs_snapshot::linux::programs};
 const WATCHER: &str = include_str!("watcher.sh");
 /// The name by which the watcher recognizes our jobs. It is as short as that of libvirt's own socket.
 const SOCKET_NAME: &str = "nuthatch.nbd";
+/// The file that the watcher keeps while the guest may be frozen.
+const FROZEN_MARKER: &str = "nuthatch.frozen";
 const BITMAP_PREFIX: &str = "nuthatch-";
 /// Each bitmap slows the guest's writes a little, so those of abandoned series must not pile up.
 const BITMAPS_MAX: usize = 16;
@@ -224,8 +226,11 @@ pub fn release_all() {
         return;
     }
     for uuid in virsh(["list", "--uuid"]).unwrap_or_default().split_whitespace() {
-        if let Some(directory) = job_socket(uuid).as_deref().and_then(Path::parent) {
-            drop(Watcher::start(uuid, directory, &[], Duration::ZERO));
+        let of_job = job_socket(uuid).and_then(|socket| Some(socket.parent()?.to_owned()));
+        let of_freeze =
+            || system_dir(virsh(["domid", uuid]).ok()?.parse().ok()?).filter(|path| path.join(FROZEN_MARKER).exists());
+        if let Some(directory) = of_job.or_else(of_freeze) {
+            drop(Watcher::start(uuid, &directory, &[], Duration::ZERO));
         }
     }
 }
@@ -246,17 +251,20 @@ fn private_dir(guest: &Definition) -> io::Result<PathBuf> {
         let (directory, _) = monitor["filename"].as_str()?.strip_prefix("unix:")?.rsplit_once('/')?;
         Some(PathBuf::from(directory))
     };
-    let of_system = || {
-        let prefix = format!("domain-{}-", guest.id?);
-        let mut entries = Path::new("/var/lib/libvirt/qemu").read_dir().ok()?.flatten();
-        Some(entries.find(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))?.path())
-    };
+    let of_system = || system_dir(guest.id?);
     let directory = qmp(&guest.uuid, "query-chardev", json!({})).map(of_monitor);
     match directory {
         Ok(Some(directory)) => Ok(directory),
         Ok(None) => of_system().ok_or_else(|| io::Error::other("libvirt's directory for the guest was not found")),
         Err(error) => of_system().ok_or(error),
     }
+}
+
+/// The same for the guest with this number, if it belongs to the system's daemon.
+fn system_dir(id: u32) -> Option<PathBuf> {
+    let prefix = format!("domain-{id}-");
+    let mut entries = Path::new("/var/lib/libvirt/qemu").read_dir().ok()?.flatten();
+    Some(entries.find(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))?.path())
 }
 
 /// The file that keeps the blocks which the guest overwrites during the job. It lies where images have space.

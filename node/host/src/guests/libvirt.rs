@@ -14,6 +14,9 @@ use crate::fs_snapshot::linux::programs;
 /// The start of the name of each throwaway copy. No backup stores such a guest.
 pub const THROWAWAY_PREFIX: &str = "nuthatch-boot-";
 
+/// The directory with the definitions of the system's guests.
+pub const SYSTEM_DEFINITIONS: &str = "/etc/libvirt/qemu";
+
 /// Prepares a call of `virsh`.
 pub fn command<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Command {
     let mut command = programs::command("virsh");
@@ -62,8 +65,15 @@ pub fn qmp(uuid: &str, command: &str, arguments: Value) -> io::Result<Value> {
 /// Whether this account may have guests. Asking `virsh` would start a daemon for an account that has none.
 pub fn is_in_use() -> bool {
     let definitions =
-        if rustix::process::geteuid().is_root() { Some("/etc/libvirt/qemu".into()) } else { session_dir() };
+        if rustix::process::geteuid().is_root() { Some(SYSTEM_DEFINITIONS.into()) } else { session_dir() };
     std::env::var_os("LIBVIRT_DEFAULT_URI").is_some() || definitions.is_some_and(|directory| directory.exists())
+}
+
+/// Whether the system's daemon has left the status file of a running guest, which shows even while it is down.
+pub fn has_running_guests() -> bool {
+    let mut entries = Path::new("/run/libvirt/qemu").read_dir().into_iter().flatten().flatten();
+    rustix::process::geteuid().is_root()
+        && entries.any(|entry| entry.path().extension().is_some_and(|end| end == "xml"))
 }
 
 /// The directory of the guests that belong to this account.

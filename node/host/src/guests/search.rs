@@ -6,6 +6,7 @@ use std::{
     io::{self, Write as _},
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use ::env::{
@@ -20,10 +21,12 @@ use super::{
     copy::GuestCopy,
     definition::{Definition, DiskDefinition},
     files::{GuestEntry, GuestFiles, GuestTree},
-    libvirt::{self, Connection, THROWAWAY_PREFIX, virsh},
+    libvirt::{self, Connection, THROWAWAY_PREFIX},
 };
-use crate::files::stat;
+use crate::{files::stat, fs_snapshot::linux::programs};
 
+/// The time for which a backup waits for libvirt while guests are running.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 /// The state of a TPM is a few files, one directory deep.
 const TPM_DEPTH_MAX: usize = 2;
 
@@ -34,11 +37,15 @@ pub fn add_to_files(scope: &GuestScope<'_>, client_dir: Option<&Path>) -> Arc<dy
         return scope.files.clone();
     }
     let Ok(root) = scope.files.stat(Path::new("/")) else { return scope.files.clone() };
-    let series_tag = blake3::hash(format!("{client_dir:?} {}", scope.series).as_bytes()).to_hex()[..12].to_owned();
+    let series_tag =
+        blake3::hash(format!("{client_dir:?} {}", scope.series.label).as_bytes()).to_hex()[..12].to_owned();
     let mut search = GuestSearch { scope, named, series_tag, tree: GuestTree::new(root) };
     if let Err(error) = search.run() {
-        // Without a named guest, the walk still notices an image that changes while it is read.
-        tracing::debug!(%error, "cannot list the guests");
+        if !search.has_only_named_guests() && libvirt::has_running_guests() {
+            (scope.warn)(format!(
+                "The images of guests are read as ordinary files, because libvirt cannot be asked: {error}."
+            ));
+        }
         for name in &search.named {
             search.tree.add_failure(guest::directory(name), format!("libvirt cannot be asked: {error}"));
         }
@@ -57,18 +64,45 @@ struct GuestSearch<'a> {
     tree: GuestTree,
 }
 
-impl GuestSearch<'_> {
-    fn run(&mut self) -> io::Result<()> {
-        let connection = Connection::open()?;
-        let mut guests = Vec::new();
-        for uuid in connection.guests()? {
-            match Definition::load(&uuid) {
-                Ok(guest) if guest.name.starts_with(THROWAWAY_PREFIX) => {}
-                Ok(guest) => guests.push(guest),
-                Err(_) if !connection.guests()?.contains(&uuid) => {}
-                Err(error) => return Err(error),
-            }
+fn list_guests() -> io::Result<(Connection, Vec<Definition>)> {
+    let connection = Connection::open()?;
+    let mut guests = Vec::new();
+    for uuid in connection.guests()? {
+        match Definition::load(&uuid) {
+            Ok(guest) if guest.name.starts_with(THROWAWAY_PREFIX) => {}
+            Ok(guest) => guests.push(guest),
+            Err(_) if !connection.guests()?.contains(&uuid) => {}
+            Err(error) => return Err(error),
         }
+    }
+    Ok((connection, guests))
+}
+
+impl GuestSearch<'_> {
+    fn has_only_named_guests(&self) -> bool {
+        self.scope.sources.iter().all(|source| guest::name_in(source).is_some())
+    }
+
+    /// Warns of the disks that this backup leaves out, unless a job names their guest.
+    fn warn_of_left_out(&self, guest: &Definition, disks: &[&DiskDefinition]) {
+        let mut named_by_jobs = self.scope.series.sources_of_jobs.iter().filter_map(|source| guest::name_in(source));
+        if disks.is_empty() || named_by_jobs.any(|name| name == guest.name || name == guest::ALL) {
+            return;
+        }
+        let targets: Vec<&str> = disks.iter().map(|disk| &*disk.target).collect();
+        (self.scope.warn)(format!(
+            "The guest {name} has disks that are not backed up with it: {targets}. Add vm:{name} to the sources, or exclude \
+             /vm:{name}/{first}.raw if that is intended.",
+            name = guest.name,
+            targets = targets.join(", "),
+            first = targets[0]
+        ));
+    }
+
+    fn run(&mut self) -> io::Result<()> {
+        // The guests outlast a restart of their daemon.
+        let timeout = if libvirt::has_running_guests() { RESTART_TIMEOUT } else { Duration::ZERO };
+        let (connection, mut guests) = programs::retry(timeout, list_guests)?;
         // An image that two guests name belongs to the one that runs.
         guests.sort_by_key(|guest| guest.id.is_none());
         for guest in &guests {
@@ -87,32 +121,55 @@ impl GuestSearch<'_> {
         let directory = guest::directory(&guest.name);
         let is_named_itself = self.named.contains(&*guest.name);
         let is_named = is_named_itself || self.named.contains(guest::ALL);
-        let image_paths: Vec<Vec<PathBuf>> = guest.disks.iter().map(|disk| self.walked_paths_of(disk)).collect();
-        let has_images = image_paths.iter().any(|paths| !paths.is_empty());
-        if !is_named_itself && (!is_named && !has_images || (self.scope.is_excluded)(&directory)) {
+        if !is_named_itself && (self.scope.is_excluded)(&directory) {
+            return Ok(());
+        }
+        let named_path = |disk: &DiskDefinition| directory.join(format!("{}.raw", disk.target));
+        let mut stored = Vec::new();
+        let mut left_out = Vec::new();
+        for disk in &guest.disks {
+            let image_paths = self.walked_paths_of(disk);
+            let is_excluded = (self.scope.is_excluded)(&named_path(disk)) && !(self.scope.is_excluded)(&directory);
+            if !image_paths.is_empty() || is_named && !is_excluded && !disk.is_passed_through {
+                stored.push((disk, image_paths));
+            } else if !is_excluded {
+                left_out.push(disk);
+            }
+        }
+        if !is_named && stored.is_empty() {
+            // A backup of libvirt's definitions is meant to cover the host. Whoever has left image files out knows that.
+            if !(self.scope.walked_paths)(Path::new(libvirt::SYSTEM_DEFINITIONS)).is_empty() {
+                left_out.retain(|disk| !disk.path.as_deref().is_some_and(Path::is_file));
+                self.warn_of_left_out(guest, &left_out);
+            }
             return Ok(());
         }
 
         let mut definition = File::from(memfd_create(DEFINITION_FILE, MemfdFlags::CLOEXEC)?);
-        writeln!(definition, "{}", virsh(["dumpxml", "--inactive", "--security-info", &guest.uuid])?)?;
+        writeln!(definition, "{}", guest.to_restorable_xml()?)?;
         self.tree.add(directory.clone(), GuestEntry::Directory);
         self.tree.add(directory.join(DEFINITION_FILE), GuestEntry::Definition(Arc::new(definition)));
         // libvirt creates the firmware variables at the first start.
         for (name, path) in guest.files.iter().filter(|(name, path)| *name != "nvram" || !is_absent(path)) {
             self.tree.add(directory.join(name), GuestEntry::File(path.clone()));
         }
-        self.add_directory(&connection.tpm_dir(&guest.uuid), directory.join(TPM_DIRECTORY), TPM_DEPTH_MAX);
-
-        let (stored, left_out): (Vec<_>, Vec<_>) =
-            guest.disks.iter().zip(image_paths).partition(|(_, paths)| is_named || !paths.is_empty());
-        for (disk, _) in left_out {
-            (self.scope.warn)(format!(
-                "The disk {target} of the guest {name} is not backed up with it. To include all of its disks, add vm:{name} \
-                 to the sources.",
-                target = disk.target,
-                name = guest.name
-            ));
+        if guest.has_own_tpm_path {
+            let reason =
+                "the definition keeps this state at a path of its own: add that to the sources, and exclude this one";
+            self.tree.add_failure(directory.join(TPM_DIRECTORY), reason.into());
+        } else {
+            self.add_directory(&connection.tpm_dir(&guest.uuid), directory.join(TPM_DIRECTORY), TPM_DEPTH_MAX);
         }
+        if is_named {
+            for disk in left_out {
+                let reason =
+                    "it is passed through, so QEMU cannot copy it: back it up inside the guest, and exclude this path";
+                self.tree.add_failure(named_path(disk), reason.into());
+            }
+        } else {
+            self.warn_of_left_out(guest, &left_out);
+        }
+
         let path_count = stored.iter().map(|(_, paths)| paths.len() + usize::from(is_named)).sum();
         let disks = stored.iter().map(|(disk, _)| (*disk).clone()).collect();
         let copy = Arc::new(GuestCopy::new(guest, disks, path_count, &self.series_tag));
@@ -126,7 +183,7 @@ impl GuestSearch<'_> {
             };
             if is_named {
                 let private = Metadata { mode: 0o600, device: self.tree.root().device, ..attributes.clone() };
-                self.tree.add(directory.join(format!("{}.raw", disk.target)), entry(false, private));
+                self.tree.add(named_path(disk), entry(false, private));
             } else {
                 let link = GuestEntry::Link(image_paths[0].clone());
                 self.tree.add(directory.join(format!("{}.{}", disk.target, disk.format)), link);
@@ -140,7 +197,8 @@ impl GuestSearch<'_> {
 
     /// The paths at which the walk meets a disk's image, if the disk can take its place there.
     fn walked_paths_of(&self, disk: &DiskDefinition) -> Vec<PathBuf> {
-        let can_replace = disk.is_plain && !disk.is_read_only && ["raw", "qcow2"].contains(&&*disk.format);
+        let can_replace =
+            disk.is_plain && !disk.is_read_only && !disk.is_passed_through && ["raw", "qcow2"].contains(&&*disk.format);
         let Some(real_path) = disk.path.as_ref().filter(|_| can_replace).and_then(|path| path.canonicalize().ok())
         else {
             return Vec::new();

@@ -9,7 +9,8 @@ shift 2
 frozen=$directory/nuthatch.frozen
 ask() { virsh --quiet "$@" </dev/null 9<&-; }
 has_job() { ask backup-dumpxml "$guest" 2>/dev/null | grep -qF "/nuthatch.nbd"; }
-thaw() { [ ! -e "$frozen" ] || { ask domfsthaw "$guest" >/dev/null && rm -f "$frozen"; }; }
+is_thawed() { ask qemu-agent-command "$guest" '{"execute":"guest-fsfreeze-status"}' 2>/dev/null | grep -q thawed; }
+thaw() { [ ! -e "$frozen" ] || { { ask domfsthaw "$guest" >/dev/null || is_thawed; } && rm -f "$frozen"; }; }
 
 # Fails if it must be repeated, as while libvirt restarts.
 try_release() {
@@ -67,9 +68,10 @@ remove_scratch "$@"
 echo ready
 read -r job || exit
 
-# The marker lets a later watcher thaw the guest if this one dies too. A guest that somebody else has frozen stays so.
+# A guest that somebody else has frozen stays so. The marker outlasts a failure, after which the guest may be frozen
+# all the same, and lets a later watcher thaw it if this one dies too.
 state=running
-if touch "$frozen" 2>/dev/null && ask domfsfreeze "$guest" >/dev/null 2>&1; then state=frozen; else rm -f "$frozen"; fi
+if is_thawed && touch "$frozen" 2>/dev/null && ask domfsfreeze "$guest" >/dev/null 2>&1; then state=frozen; fi
 if error=$(printf %s "$job" | virsh --quiet backup-begin "$guest" /dev/stdin 2>&1 9<&-); then
     had_job=yes
     thaw 2>/dev/null || release 10

@@ -124,7 +124,7 @@ async fn boot(
     let seconds = match (outcome, read_failure) {
         (_, Some(failure)) => return Err(CliError::corrupt(format!("the guest's backup cannot be read: {failure}"))),
         (Some(BootOutcome::Booted(time)), _) => Some(time.as_secs_f64()),
-        (Some(BootOutcome::Silent(reason) | BootOutcome::NotStarted(reason)), _) => {
+        (Some(BootOutcome::Failed(reason) | BootOutcome::NotStarted(reason)), _) => {
             return Err(CliError::invalid(format!("{shown_name} was not seen to boot: {reason}"))
                 .hint("To watch its console, add --keep."));
         }

@@ -120,8 +120,9 @@ impl SnapshotAssembler {
         }
     }
 
-    /// Starts from the count of encrypted files at which an interrupted backup has committed its last part.
-    pub fn set_encrypted_file_count(&mut self, encrypted_files: u64) {
+    /// Starts from the count of encrypted files and the doubts with which an interrupted backup has committed its last part.
+    pub fn continue_interrupted(&mut self, encrypted_files: u64, disk_doubts: Vec<DiskDoubt>) {
+        self.disk_doubts = disk_doubts;
         self.encrypted_files = encrypted_files;
     }
 

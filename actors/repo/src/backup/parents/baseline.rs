@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use protocol::{
     codec::blob::Blob,
-    format::{platform::NotStoredCounts, tree::Directory},
+    format::{guest::DiskDoubt, platform::NotStoredCounts, tree::Directory},
     ids::SnapshotId,
     names::ObjectName,
     replicated::Lease,
@@ -39,6 +39,8 @@ pub struct ParentSnapshots {
     pub cloud_counts: Option<CloudOnlyCounts>,
     /// The files that look encrypted in a partial parent of this series. The walk does not read them again.
     pub encrypted_files: u64,
+    /// The doubts about disks that a partial parent of this series has raised. The walk will not find them again.
+    pub disk_doubts: Vec<DiskDoubt>,
     /// The complete parent, if it is of this series.
     pub predecessor: Option<Box<Snapshot>>,
     /// The newest commit that is built upon.
@@ -93,11 +95,13 @@ impl ParentSnapshots {
                             baseline.cloud_counts = Some(CloudOnlyCounts { snapshot: parent.id, not_stored });
                         } else if let Some(counts) = snapshot.commit.file_counts {
                             baseline.encrypted_files = counts.encrypted;
+                            baseline.disk_doubts.clone_from(&snapshot.manifest.disk_doubts);
                         }
                     }
                     baseline.oldest_parent_time = Some(time_of_files(&snapshot));
                     baseline.roots.push(snapshot.manifest.root_directory());
                     if snapshot.commit.complete && snapshot.commit.series == run.lease.series {
+                        baseline.disk_doubts.retain(|doubt| !snapshot.manifest.disk_doubts.contains(doubt));
                         baseline.predecessor = Some(Box::new(snapshot));
                     }
                 }

@@ -7,7 +7,7 @@ pub(super) mod built_in;
 pub(super) mod container_layers;
 pub(super) mod matcher;
 pub(super) mod protected;
-mod reach;
+pub(super) mod reach;
 pub(super) mod review;
 pub(super) mod rule_files;
 mod rule_record;

@@ -51,3 +51,24 @@ fn certainly_stores_from(files: &dyn Files, matcher: &ExclusionMatcher, source: 
     }
     Some(true)
 }
+
+/// The paths under which a walk reads a path without symbolic links, unless an ignore file excludes it.
+pub fn walked_paths(
+    matcher: &ExclusionMatcher,
+    files: &dyn Files,
+    sources: &[PathBuf],
+    real_path: &Path,
+) -> Vec<PathBuf> {
+    let device = |path: &Path| files.stat(path).ok().map(|metadata| metadata.device);
+    let walked_path = |source: &PathBuf| {
+        let below = real_path.strip_prefix(crate::paths::resolve_parents(files, source)).ok()?;
+        let path: PathBuf = source.iter().chain(below).collect();
+        let is_dir = true;
+        let is_excluded = deciding_pattern_within(matcher, source, &path, is_dir)
+            .is_some_and(|pattern| !pattern.is_negated)
+            || matcher.any_rule_at(&path, |rules| rules.one_file_system)
+                && device(&path).is_some_and(|found| Some(found) != device(source));
+        (!is_excluded).then_some(path)
+    };
+    sources.iter().filter_map(walked_path).collect()
+}

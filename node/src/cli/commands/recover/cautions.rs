@@ -154,6 +154,14 @@ pub fn edits_kept(count: u64, examples: &[PathBuf]) -> CautionWording {
 }
 
 pub fn device_image(snapshot: SnapshotId, path: &Path) -> CautionWording {
+    if protocol::format::guest::name_in(path).is_some() {
+        let text = format!(
+            "{} is a virtual machine, and is not restored. To get it back, remove its old definition with virsh, and run: {}",
+            safe_path(path),
+            command!("nuthatch restore {}:{} DIRECTORY", snapshot.short(), ShellWord::path(path)).line()
+        );
+        return warning("device_image", text);
+    }
     let text = format!(
         "{} is the image of a block device, and is not restored. To write it to a device: {}",
         safe_path(path),

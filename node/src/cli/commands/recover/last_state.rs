@@ -324,8 +324,8 @@ fn missing_files_caveat(larger_snapshots: &[SnapshotId], plan: &RecoveryPlan) ->
     text
 }
 
-/// Warns of the block device images and returns their paths, if the destination is a system, whose `/dev` is no place
-/// for them. Images that `--exclude` already covers are not returned.
+/// Warns of the block device images and named guests, and returns their paths, if the destination is a system, which has
+/// no place for them. Images that `--exclude` already covers are not returned.
 fn leave_out_images(
     plan: &RecoveryPlan,
     args: &RecoverArgs,

@@ -1,6 +1,7 @@
 //! The disks of guests in the walk, and the images whose backing files it would miss.
 
 use env::files::Metadata;
+use patterns::ANY_NAME;
 use protocol::{
     codec::blob::Blob,
     format::{
@@ -15,6 +16,7 @@ use crate::{
     backup::{
         parents::cursor::ParentLookup,
         pipeline::batch::WalkItem,
+        rules::reach::walked_paths,
         scan::{
             ParentNodeRequest, WalkStep, describe_io_error,
             guest_disk::{DiskProgress, DiskReading},
@@ -136,12 +138,10 @@ impl SourceScanner {
         }
         let Some(backing_file) = self.backing_file_of(name) else { return };
         let files = self.stack.files();
-        let backing_file = paths::resolve_parents(files, &backing_file);
+        let resolve = |path: &Path| paths::resolve_parents(files, &path.join(ANY_NAME)).parent().map(Path::to_owned);
+        let Some(backing_file) = resolve(&backing_file).filter(|path| files.stat(path).is_ok()) else { return };
         let sources = self.source_tree.clone().into_source_paths("/".into());
-        let sources: Vec<PathBuf> = sources.iter().map(|source| paths::resolve_parents(files, source)).collect();
-        if files.stat(&backing_file).is_ok()
-            && !self.rules.matcher().rules().certainly_stores(files, &sources, &backing_file)
-        {
+        if walked_paths(self.rules.matcher(), files, &sources, &backing_file).is_empty() {
             let reason = format!(
                 "it is not backed up, and the image {} cannot be opened without it; add it to the sources",
                 path.display()

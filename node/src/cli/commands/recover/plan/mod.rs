@@ -13,11 +13,13 @@ use actors_client::{
 };
 use control::{
     advice::Cure,
+    series::SeriesNote,
     snapshots::{JobNames, Moment, latest_candidates},
 };
 pub use node_session::restore::layers::paths_text;
 use node_session::{command, error::CliError, selection::CautionWording, terminal::input};
 use protocol::{
+    format::guest,
     job::JobName,
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
@@ -132,12 +134,19 @@ impl RecoveryPlan {
         Err(CliError::not_found(cause).hint(hint))
     }
 
-    /// The sources of the last state that were read from block devices, each with its snapshot.
+    /// The sources of the last state that were read from block devices or named as guests, each with its snapshot.
     pub fn device_images(&self) -> impl Iterator<Item = (&SnapshotRecord, PathBuf)> {
         self.state.records.iter().zip(&self.state.snapshots).flat_map(move |(record, snapshot)| {
             let layer = self.state.layers.iter().find(|layer| layer.record.id == record.id);
+            let named = SeriesNote::of(&snapshot.manifest).map(|note| note.sources).unwrap_or_default();
+            // A guest whose images are at their own paths comes back with those.
+            let is_named_guest = move |source: &PathBuf| {
+                let is_named = |path: &Path| named.iter().any(|named| named.0 == path.as_os_str().as_encoded_bytes());
+                guest::name_in(source).is_some() && (is_named(source) || is_named(&guest::directory(guest::ALL)))
+            };
             let is_image = move |source: &PathBuf| {
-                is_device_name(source) && layer.is_some_and(|layer| layer.region.contains(source))
+                (is_device_name(source) || is_named_guest(source))
+                    && layer.is_some_and(|layer| layer.region.contains(source))
             };
             repo::sources(snapshot).filter(is_image).map(move |source| (record, source))
         })
