@@ -30,7 +30,7 @@ KNOWN_CIRCLES = {
     "actors/operator": ["adoption, public_address, roster"],
     "node/admin": ["erase, storage"],
     "node/host": [
-        "cache, disk, disk_layout, disk_marker, files, fs_snapshot, host, mount_table",
+        "disk, disk_marker, files, fs_snapshot, mount_table",
         "os, shadow_copy, windows_formats",
         "proxy, tunnel",
     ],

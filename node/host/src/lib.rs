@@ -34,6 +34,8 @@ mod http_client;
 pub mod human;
 mod installer;
 pub mod local;
+#[cfg(target_os = "linux")]
+mod memory;
 mod memory_dir;
 pub mod mount_table;
 mod net;

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{JobReport, PassedCheck, PolicyLoss, RunRecord, TornFiles, WaitingDisks};
+use super::{GuestBoot, JobReport, PassedCheck, PolicyLoss, RunRecord, TornFiles, WaitingDisks};
 use crate::{
     codec::extensions::{Extensible, Extensions},
     crypto::encryption::EncryptedBox,
@@ -97,7 +97,7 @@ pub struct ClientReport {
     pub finished_recovery: Option<(UnixMillis, Vec<SnapshotId>)>,
     /// The boots of its guests as it sent them. Read them with [`Self::guest_boots`].
     #[tag(140)]
-    pub claimed_boots: Vec<super::GuestBoot>,
+    pub claimed_boots: Vec<GuestBoot>,
     /// The other extensions.
     pub more: Extensions,
 }

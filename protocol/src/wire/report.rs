@@ -7,7 +7,7 @@ use crate::{
     codec::extensions::{Extensible, Extensions},
     ids::ClientId,
     job::JobName,
-    replicated::{Condition, Custody, PassedCheck},
+    replicated::{Condition, Custody, GuestBoot, PassedCheck},
     time::UnixMillis,
 };
 
@@ -102,7 +102,7 @@ pub struct MachineReport {
     pub jobs: Vec<JobFigures>,
     /// The guests in its backups.
     #[tag(140)]
-    pub guests: Vec<crate::replicated::GuestBoot>,
+    pub guests: Vec<GuestBoot>,
     /// The other extensions.
     pub more: Extensions,
 }

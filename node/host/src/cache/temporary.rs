@@ -80,7 +80,7 @@ impl TemporaryFile for UnnamedFile {
         if rustix::fs::statfs(&self.directory)?.f_type == TMPFS_MAGIC {
             // The size of a tmpfs says nothing about the memory that this process may use.
             let len = self.file.lock_and_seek(0)?.metadata()?.len();
-            return Ok(free.min((crate::host::memory::available_bytes() / 4).saturating_sub(len)));
+            return Ok(free.min((crate::memory::available_bytes() / 4).saturating_sub(len)));
         }
         Ok(free)
     }

@@ -83,7 +83,7 @@ impl ThrowawayGuest {
         let name = format!("{THROWAWAY_PREFIX}{}", &uuid[..8]);
         let directory = Path::new(WORK_PARENT).join(&name);
         let tpm_directory = connection.tpm_dir(&uuid);
-        let xml = throwaway_definition(&guest, &name, &uuid, &directory, available_memory_kib())?;
+        let xml = throwaway_definition(&guest, &name, &uuid, &directory, crate::memory::unused_kib())?;
 
         std::fs::DirBuilder::new().mode(0o700).create(&directory)?;
         let errors = tempfile::tempfile()?;
@@ -217,13 +217,6 @@ async fn save(file: &mut dyn StoredFile, path: &Path) -> io::Result<()> {
         target.write_all(&file.read_at(offset, 1 << 20).await?)?;
     }
     Ok(())
-}
-
-fn available_memory_kib() -> u64 {
-    let report = crate::fs_snapshot::linux::read_kernel_file("/proc/meminfo").unwrap_or_default();
-    let report = String::from_utf8_lossy(&report);
-    let available = report.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next());
-    available.and_then(|kib| kib.parse().ok()).unwrap_or(0)
 }
 
 /// The definition of a copy whose files are in `directory`. It takes at most half of the available memory.

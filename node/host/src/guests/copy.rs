@@ -11,7 +11,7 @@ use super::{
     definition::{Definition, DiskDefinition},
     job::BackupJob,
     nbd::client::NbdClient,
-    qcow2::Qcow2Image,
+    qcow2::{self, Qcow2Image},
     stopped::{StoppedDisk, StoppedImages},
 };
 
@@ -53,6 +53,7 @@ impl GuestCopy {
     ) -> io::Result<Box<dyn GuestDisk>> {
         let source = self.take_moment()?;
         let mut needs_tables = is_qcow2;
+        let mut len_min = 0;
         let (name, is_frozen, changes, len, connection) = match &*source {
             Moment::Running(job) => {
                 let client = job.connect(target, previous_moment)?;
@@ -62,6 +63,8 @@ impl GuestCopy {
             Moment::Stopped(images) => {
                 let mut disk = images.disks.get(target).ok_or(io::ErrorKind::InvalidInput)?.clone();
                 if is_qcow2 && disk.is_best_stored_as_file {
+                    // A file that shrank whenever its guest stops would look like a loss. qcow2 ignores the padding.
+                    len_min = qcow2::image_len(disk.size);
                     disk = disk.as_file()?;
                     needs_tables = false;
                 }
@@ -70,9 +73,9 @@ impl GuestCopy {
                 (images.moment.clone(), false, changes, disk.size, Connection::Pending(disk))
             }
         };
-        let metadata = Metadata { len, ..attributes.clone() };
+        let metadata = Metadata { len: len.max(len_min), ..attributes.clone() };
         let moment = DiskMoment { guest: self.name.clone(), name, is_frozen, metadata, changes };
-        let disk = Box::new(ExportedDisk { connection, moment, source });
+        let disk = Box::new(ExportedDisk { connection, exported_len: len, moment, source });
         Ok(if needs_tables { Box::new(Qcow2Image::new(disk)) } else { disk })
     }
 
@@ -128,6 +131,8 @@ enum Connection {
 /// A disk as its guest sees it. The connection closes before the job ends.
 struct ExportedDisk {
     connection: Connection,
+    /// A hole follows these bytes, if the moment is longer.
+    exported_len: u64,
     moment: DiskMoment,
     source: Arc<Moment>,
 }
@@ -154,11 +159,17 @@ impl GuestDisk for ExportedDisk {
         if self.moment.changes == DiskChanges::None {
             return Ok(DiskExtent { end: self.moment.metadata.len, is_zero: false, is_changed: false });
         }
+        if offset >= self.exported_len {
+            return Ok(DiskExtent { end: self.moment.metadata.len, is_zero: true, is_changed: true });
+        }
         self.request(|client| client.extent_at(offset))
     }
 
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.request(|client| client.read_at(offset, buffer))
+        let (exported, padding) =
+            buffer.split_at_mut(self.exported_len.saturating_sub(offset).min(buffer.len() as u64) as usize);
+        padding.fill(0);
+        if exported.is_empty() { Ok(()) } else { self.request(|client| client.read_at(offset, exported)) }
     }
 
     fn confirm(&mut self) -> io::Result<()> {

@@ -95,6 +95,11 @@ impl Layout {
     }
 }
 
+/// The length of the image of a disk.
+pub fn image_len(disk_len: u64) -> u64 {
+    Layout::new(disk_len).end * CLUSTER_BYTES
+}
+
 pub struct Qcow2Image {
     disk: Box<dyn GuestDisk>,
     disk_len: u64,

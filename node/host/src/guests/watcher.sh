@@ -39,7 +39,7 @@ release() {
 
 is_space_low() {
     while [ $# -gt 0 ]; do
-        blocks=$(stat -f -c '%a * %S' "${1%/*}/") && [ "$((${blocks}))" -lt "$2" ] && return
+        space=$(stat -f -c '%a %S' "${1%/*}/") && [ "$((${space% *} * ${space#* }))" -lt "$2" ] && return
         shift 2
     done
     return 1

@@ -7,8 +7,6 @@ mod awake;
 mod databases;
 #[cfg(all(test, target_os = "linux"))]
 mod macos;
-#[cfg(target_os = "linux")]
-pub(crate) mod memory;
 #[cfg_attr(target_os = "linux", path = "linux.rs")]
 #[cfg_attr(target_os = "macos", path = "macos.rs")]
 #[cfg_attr(windows, path = "windows.rs")]
@@ -50,7 +48,7 @@ impl Host for ThisHost {
 
     #[cfg(target_os = "linux")]
     fn memory_bytes(&self) -> u64 {
-        memory::available_bytes()
+        crate::memory::available_bytes()
     }
 
     async fn battery(&self) -> Option<u8> {

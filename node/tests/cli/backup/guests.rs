@@ -87,7 +87,7 @@ fn named_guest_is_defined_again_unless_its_name_is_in_use() {
     on_host(&fleet, &["backup", "vm:db"]).fails(1, "not_found", &["vm:db"]);
 
     let pool = fleet.file("pool");
-    on_host(&fleet, &["restore", "latest:vm:web", &pool]).fails(1, "exists", &["same name"]);
+    on_host(&fleet, &["restore", "latest:vm:web", &pool]).fails(1, "invalid", &["same name"]);
     assert!(!fleet.path("pool").exists());
     on_host(&fleet, &["restore", "latest:vm:web", &pool, "--name", "copy"]).well();
     assert_eq!(fs::read_dir(fleet.path("bin/guests")).unwrap().count(), 2);

@@ -167,6 +167,7 @@ impl SnapshotWriter<'_> {
 
     fn write_commit(&mut self, root: Entry) -> Result<ObjectName, BenchError> {
         let manifest = Manifest {
+            disk_doubts: Vec::new(),
             host: "bench".into(),
             paths: vec![Blob(format!("/{FILE_NAME}").into())],
             started: UnixMillis(0),

@@ -18,7 +18,7 @@ use self::{
 };
 
 /// The flags of other programs that messages name outside of backticks, and those that only the Windows program has.
-const FOREIGN_FLAGS: [&str; 3] = ["--sparse", "--showformat", "--link-pipe"];
+const FOREIGN_FLAGS: [&str; 5] = ["--autodestroy", "--file", "--sparse", "--showformat", "--link-pipe"];
 
 struct Checker {
     program: Command,

@@ -17,6 +17,11 @@ pub fn available_bytes() -> u64 {
     limits.into_iter().fold(total, u64::min)
 }
 
+/// The KiB that the machine can give to a new process without swapping.
+pub fn unused_kib() -> u64 {
+    number_after("MemAvailable:", &fs::read_to_string("/proc/meminfo").unwrap_or_default()).unwrap_or(0)
+}
+
 /// The bytes in the line `MemTotal:  262144 kB`.
 fn meminfo_total(meminfo: &str) -> Option<u64> {
     number_after("MemTotal:", meminfo)?.checked_mul(1024).filter(|bytes| *bytes > 0)
