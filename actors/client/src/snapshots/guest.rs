@@ -64,7 +64,7 @@ pub async fn open_guest(view: &Arc<SnapshotView>, snapshot: &Snapshot, name: &st
                 continue;
             }
             EntryContent::Symlink { target } => {
-                let path = PathBuf::from(OsStr::from_bytes(&target.0));
+                let path = PathBuf::from(OsStr::from_bytes(target.0.strip_prefix(b"..").unwrap_or(&target.0)));
                 let Some(image) = view.find_entry(snapshot, &path).await? else { continue };
                 (path, image)
             }

@@ -88,7 +88,11 @@ impl ThrowawayGuest {
         std::fs::DirBuilder::new().mode(0o700).create(&directory)?;
         let errors = tempfile::tempfile()?;
         let mut keeper = programs::command("sh");
-        keeper.args(["-c", KEEPER, "nuthatch-boot"]).arg(&directory).arg(&tpm_directory);
+        keeper
+            .args(["-c", KEEPER, "nuthatch-boot"])
+            .arg(&directory)
+            .arg(&tpm_directory)
+            .args(connection.log_files(&name));
         keeper.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors.try_clone()?);
         let clock = SystemClock::new();
         let mut copy = Self {

@@ -115,6 +115,23 @@ impl Connection {
         base.unwrap_or_else(|| "/var/lib/libvirt".into()).join("swtpm").join(uuid)
     }
 
+    /// The logs that libvirt keeps of a guest, also after its end.
+    pub fn log_files(&self, name: &str) -> Vec<PathBuf> {
+        if self.uri.contains(":///system") {
+            return vec![
+                format!("/var/log/libvirt/qemu/{name}.log").into(),
+                format!("/var/log/swtpm/libvirt/qemu/{name}-swtpm.log").into(),
+            ];
+        }
+        let cache = std::env::var_os("XDG_CACHE_HOME")
+            .map(PathBuf::from)
+            .or_else(|| Some(crate::os::home_dir()?.join(".cache")));
+        let logs = |cache: PathBuf| {
+            [".log", "-swtpm.log"].map(|suffix| cache.join(format!("libvirt/qemu/log/{name}{suffix}")))
+        };
+        cache.into_iter().flat_map(logs).collect()
+    }
+
     /// The account that QEMU runs as, given the output of `virsh capabilities`. `None` means this one.
     pub fn qemu_user(&self, capabilities: &str) -> Option<u32> {
         let document = roxmltree::Document::parse(capabilities).ok()?;

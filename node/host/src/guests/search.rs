@@ -110,6 +110,11 @@ impl GuestSearch<'_> {
                 self.tree.add_failure(guest::directory(&guest.name), error.to_string());
             }
         }
+        let names: Vec<&str> = guests.iter().map(|guest| &*guest.name).collect();
+        for name in self.named.iter().filter(|name| **name != guest::ALL && !names.contains(name)) {
+            let known = if names.is_empty() { "none".into() } else { names.join(", ") };
+            (self.scope.warn)(format!("{} has no guest named {name}. Its guests are: {known}.", connection.uri()));
+        }
         if self.named.contains(guest::ALL) && self.tree.is_empty() {
             self.tree
                 .add_failure(guest::directory(guest::ALL), format!("{} has no guest to back up", connection.uri()));
@@ -185,7 +190,8 @@ impl GuestSearch<'_> {
                 let private = Metadata { mode: 0o600, device: self.tree.root().device, ..attributes.clone() };
                 self.tree.add(named_path(disk), entry(false, private));
             } else {
-                let link = GuestEntry::Link(image_paths[0].clone());
+                // In a restored tree, an absolute link would lead to the live image.
+                let link = GuestEntry::Link(Path::new("..").iter().chain(image_paths[0].iter().skip(1)).collect());
                 self.tree.add(directory.join(format!("{}.{}", disk.target, disk.format)), link);
             }
             for path in image_paths {

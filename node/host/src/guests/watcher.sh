@@ -8,7 +8,8 @@ guest=$1 directory=$2
 shift 2
 frozen=$directory/nuthatch.frozen
 ask() { virsh --quiet "$@" </dev/null 9<&-; }
-has_job() { ask backup-dumpxml "$guest" 2>/dev/null | grep -qF "/nuthatch.nbd"; }
+# The first question spares libvirt's log the error of the second.
+has_job() { ask domjobinfo "$guest" | grep -q Backup && ask backup-dumpxml "$guest" 2>/dev/null | grep -qF "/nuthatch.nbd"; }
 is_thawed() { ask qemu-agent-command "$guest" '{"execute":"guest-fsfreeze-status"}' 2>/dev/null | grep -q thawed; }
 thaw() { [ ! -e "$frozen" ] || { { ask domfsthaw "$guest" >/dev/null || is_thawed; } && rm -f "$frozen"; }; }
 

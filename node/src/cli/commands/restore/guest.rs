@@ -97,7 +97,14 @@ async fn restore_guest(
             "nothing was restored, because the guest {} on this host has the same name, UUID or directory",
             escape_controls(rival)
         ))
-        .hint("To restore a copy beside it, add --name with a new name."));
+        .hint("To restore a copy beside it, give --name a name that no guest has."));
+    }
+    if args.overwrite.is_none() && node_session::restore::target::is_occupied(session.env(), &plan.directory).await {
+        return Err(CliError::exists(format!(
+            "nothing was restored, because {} is not empty",
+            safe_path(&plan.directory)
+        ))
+        .hint("Restore to another directory, or add --overwrite if-changed to replace the guest's files there."));
     }
 
     let request = |path: PathBuf, target: &Path| RestoreRequest {
@@ -115,7 +122,7 @@ async fn restore_guest(
     let disks = guest.disks.iter().zip(&plan.disk_directories);
     requests.extend(disks.map(|(disk, directory)| request(disk.path.clone(), directory)));
     if args.overwrite.is_none() {
-        // The first request fills the directory. A name that was there before is refused in advance.
+        // The first request fills the directory. It was empty before.
         for request in &mut requests[1..] {
             request.options.overwrite = repo::OverwritePolicy::Never;
         }
