@@ -40,8 +40,6 @@ const WORK_PARENT: &str = "/var/tmp";
 /// Keeps the connection open until standard input closes, and then removes the copy's files.
 const KEEPER: &str = r#"trap '' HUP INT PIPE TERM; virsh --quiet; rm -rf -- "$@""#;
 const AGENT_CHANNEL: &str = "org.qemu.guest_agent.0";
-const ADDED_DEVICES: &str = "<serial type='pty'/><channel type='unix'><target type='virtio' name='org.qemu.guest_agent.0'/>\
-                             </channel><memballoon model='none'/>";
 /// A screen that only a user of libvirt can see.
 const SCREEN: &str = "<graphics type='vnc'><listen type='none'/></graphics>";
 
@@ -223,6 +221,15 @@ async fn save(file: &mut dyn StoredFile, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// A console and the agent's channel. The path that libvirt would choose can be too long for a socket.
+fn added_devices(directory: &Path) -> String {
+    format!(
+        "<serial type='pty'/><memballoon model='none'/><channel type='unix'><source mode='bind' path='{}/agent'/>\
+         <target type='virtio' name='{AGENT_CHANNEL}'/></channel>",
+        directory.display()
+    )
+}
+
 /// The definition of a copy whose files are in `directory`. It takes at most half of the available memory.
 fn throwaway_definition(
     guest: &StoredGuest,
@@ -265,7 +272,7 @@ fn throwaway_definition(
     }
     for (position, device) in devices(domain).enumerate() {
         if position == 0 {
-            editor.append(device, ADDED_DEVICES);
+            editor.append(device, &added_devices(directory));
         }
         let has_type =
             |element: Node<'_, '_>, types: &[&str]| element.attribute("type").is_some_and(|kind| types.contains(&kind));

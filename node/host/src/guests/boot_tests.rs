@@ -55,9 +55,15 @@ fn copy_keeps_nothing_that_reaches_the_host_or_a_network() {
     for unwanted in ["/host/", "original", "hugepages", "cpuset", "<interface"] {
         assert!(!xml.contains(unwanted), "{unwanted} in {xml}");
     }
-    for wanted in
-        ["'/work/0.qcow2'", "<serial>kept", "template='/fw/vars'>/work/nvram", AGENT_CHANNEL, SCREEN, "8388608"]
-    {
+    for wanted in [
+        "'/work/0.qcow2'",
+        "'/work/agent'",
+        "<serial>kept",
+        "template='/fw/vars'>/work/nvram",
+        AGENT_CHANNEL,
+        SCREEN,
+        "8388608",
+    ] {
         assert!(xml.contains(wanted), "no {wanted} in {xml}");
     }
 }
