@@ -6,6 +6,7 @@ use std::{
     path::Path,
 };
 
+use control::retention::KeepReason;
 use serde_json::{Value, json};
 
 use super::{
@@ -80,6 +81,8 @@ struct Observed {
     policies: Vec<EffectivePolicy>,
     /// The state of each snapshot under retention, by its id.
     snapshots: BTreeMap<String, String>,
+    /// The number of snapshots that no rule keeps, but whose expiry waits.
+    postponed: u64,
 }
 
 /// The effects of one kind that name a machine.
@@ -120,11 +123,13 @@ impl Household {
     }
 
     fn observe(&self) -> Checked<Observed> {
-        let mut observed = Observed { policies: Vec::new(), snapshots: BTreeMap::new() };
+        let mut observed = Observed { policies: Vec::new(), snapshots: BTreeMap::new(), postponed: 0 };
         for (index, machine) in self.machines.iter().enumerate() {
             observed.policies.push(self.effective_policy(index)?);
             for row in self.shell.list(&format!("snapshot retention {}", machine.name), "snapshots")? {
                 observed.snapshots.insert(text(&row["id"]), text(&row["state"]));
+                let is_only = |reason: KeepReason| row["reasons"] == json!([reason.to_string()]);
+                observed.postponed += u64::from([KeepReason::Unmeasured, KeepReason::AtRisk].into_iter().any(is_only));
             }
         }
         Ok(observed)
@@ -192,7 +197,8 @@ impl Household {
         Rule::PreviewIsTrue.require(!is_missed, format!("the edit has not reached {name}, which is not named"))
     }
 
-    /// The preview also counts the snapshots that would have expired at the leader's next evaluation anyway.
+    /// The preview also counts the snapshots that would have expired at the leader's next evaluation anyway, and those
+    /// whose expiry is only postponed.
     fn check_expiring(&self, preview: &Value, before: &Observed, after: &Observed) -> Checked {
         // Retention changes its choice by itself while the leader finds or repairs damage.
         if self.has_damage {
@@ -203,7 +209,7 @@ impl Household {
             before.snapshots.iter().filter(|(id, state)| *state == earlier && !is_kept(id)).count() as u64
         };
         let expired = count("keep");
-        let possible = expired..=expired + count("expire");
+        let possible = expired..=expired + count("expire") + after.postponed;
         let is_true = preview["expiring"].as_u64().is_some_and(|announced| possible.contains(&announced));
         Rule::PreviewIsTrue.require(is_true, format!("{expired} snapshots expire, and not {}", preview["expiring"]))
     }
