@@ -44,7 +44,7 @@ def scatter_writes(host: Host, size_mib: int) -> list[int]:
 def time_nuthatch(host: Host, size_mib: int) -> tuple[list[float], list[int]]:
     first = timed("nuthatch backup vm:web", host.dir)
     offsets = scatter_writes(host, size_mib)
-    changed_bytes = sum(device["inserted"]["dirty-bitmaps"][0]["count"] for device in host.qmp("query-block"))
+    changed_bytes = host.qmp("query-block")[1]["inserted"]["dirty-bitmaps"][0]["count"]
     second = timed("nuthatch backup vm:web --json", host.dir)
     report = json.loads(second[3])
     host.virsh("destroy", "web")
