@@ -272,7 +272,7 @@ fn throwaway_definition(
     }
     for (position, device) in devices(domain).enumerate() {
         if position == 0 {
-            editor.append(device, &added_devices(directory));
+            editor.append(device, added_devices(directory));
         }
         let has_type =
             |element: Node<'_, '_>, types: &[&str]| element.attribute("type").is_some_and(|kind| types.contains(&kind));
